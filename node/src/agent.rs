@@ -5,34 +5,36 @@
 //!
 //! Upstream: `cmd/kubelet/app/server.go`.
 
-pub(crate) mod healthz;
 mod network;
+mod parts;
 mod pods;
 mod settings;
-pub(crate) mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use node_core::api;
+use node_core::api::Servers;
+use node_core::config::AgentConfig;
+use node_core::error::AgentError;
+use node_core::events::Recorder;
+use node_core::self_fence::Contact;
+use node_core::tasks::{Outcome, Tasks};
 use node_network::{PolicyGate, ServiceCache};
+use node_pods::host_ports::HostPorts;
+use node_resources::cgroups::Driver;
+use node_resources::devices::Devices;
+use node_resources::machine::Machine;
+use node_runtime::container_runtime::Runtime;
+use node_runtime::cri::runtime_features;
+use node_server::healthz::serve_healthz;
+use node_server::server;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{self, Servers};
-use crate::config::AgentConfig;
-use crate::cri::runtime_features;
-use crate::devices::Devices;
 use crate::enroll::{ClusterSettings, Enrolled};
-use crate::error::AgentError;
-use crate::events::Recorder;
-use crate::kuberuntime::container_runtime::Runtime;
-use crate::node::kernel_settings;
-use crate::node::{Heartbeat, LeaseHolder, Machine, Registrar, probe_disk};
-use crate::pod::host_ports::HostPorts;
-use crate::self_fence::Contact;
-use crate::{known_servers, server};
-use healthz::serve_healthz;
-use tasks::{Outcome, Tasks};
+use crate::known_servers;
+use crate::node::{Heartbeat, LeaseHolder, Registrar, kernel_settings, probe_disk};
 
 /// How long the agent's tasks may take to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,7 +120,7 @@ struct Agent {
     services: Arc<ServiceCache>,
     host_ports: Arc<HostPorts>,
     policy_gate: Arc<PolicyGate>,
-    conditions: crate::eviction::Conditions,
+    conditions: node_resources::eviction::Conditions,
     contact: Option<Contact>,
 }
 
@@ -136,7 +138,7 @@ impl Agent {
         kernel_settings::apply();
         crate::halt::save_dns_address(&config);
         let machine = Machine::read(&config.data_dir);
-        crate::resources::check(&config, &machine)?;
+        node_resources::enforcement::check(&config, &machine)?;
         let registrar = Registrar::new(
             client.clone(),
             config.clone(),
@@ -144,7 +146,8 @@ impl Agent {
             joined.is_none(),
         );
         let (host_ports, host_ports_now) = HostPorts::new();
-        let runtime = Runtime::new(&config)?;
+        let own_driver = || Driver::for_own_runtime(&config.data_dir, config.kubelet.cgroup_driver);
+        let runtime = Runtime::new(&config, own_driver)?;
         let cri = runtime.cri.clone();
         let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri);
         let agent = Agent {
@@ -166,11 +169,7 @@ impl Agent {
         };
         let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
         agent.runtime.spawn_tasks(tracker, stop);
-        crate::kuberuntime::log_rotation::start(
-            &agent.tasks,
-            &agent.runtime.cri,
-            &agent.config.kubelet,
-        );
+        node_runtime::log_rotation::start(&agent.tasks, &agent.runtime.cri, &agent.config.kubelet);
         agent
             .tasks
             .keep_running("sysctls-task", (), |()| kernel_settings::keep_running());

@@ -18,12 +18,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use health::Health;
+use node_core::api::Servers;
+use node_core::config::{Identity, Pem};
+use node_core::error::NameTaken;
 use tokio::sync::Notify;
 
-use crate::api::Servers;
-use crate::config::{Identity, Pem};
 use crate::known_servers;
-use crate::node::NameTaken;
 use files::Files;
 use request::{Purpose, Subject};
 

@@ -7,10 +7,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-use crate::config::AgentConfig;
-use crate::kuberuntime::{logs, sandbox_config};
-use crate::resources::cgroups::{Cgroups, Driver};
-use crate::volumes;
+use node_core::config::AgentConfig;
+use node_core::mounts::cleanup_mount_point;
+use node_core::removal::remove_tree;
+use node_resources::cgroups::{Cgroups, Driver};
+use node_runtime::logs;
 
 /// The files with the addresses that the agent has put on the loopback device.
 const DNS_ADDRESSES: [&str; 2] = ["cluster-dns", "cluster-dns-secondary"];
@@ -70,16 +71,16 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     let is_known = known(&agent);
     for (name, path) in entries(node_network::NETNS_DIR) {
         if name.starts_with("cni-") && is_known(&name) {
-            volumes::cleanup_mount_point(&path).map_err(io::Error::other)?;
+            cleanup_mount_point(&path).map_err(io::Error::other)?;
         }
     }
-    crate::containerd::remove_state(&agent)?;
-    let outside = volumes::outside_volumes(&agent);
+    node_runtime::containerd::remove_state(&agent)?;
+    let outside = node_volumes::outside_volumes(&agent);
     for folder in [&agent, &data_dir.canonicalize()?]
         .into_iter()
         .chain(&outside)
     {
-        volumes::release(folder).map_err(io::Error::other)?;
+        node_volumes::release(folder).map_err(io::Error::other)?;
     }
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
     for uid in pods(&agent) {
@@ -108,11 +109,11 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
         |uid: &str| pods.iter().any(|pod| pod == uid) || uid.len() == UID_LENGTH && is_known(uid);
     let folders = BY_CONTAINER
         .into_iter()
-        .chain([logs::LINKS, sandbox_config::LOG_ROOT]);
+        .chain([logs::LINKS, logs::LOG_ROOT]);
     for (name, path) in folders.flat_map(entries) {
         let of_pod = name.rsplit_once('_').is_some_and(|(_, uid)| is_pod(uid));
         if of_pod || name.split(['-', '.']).any(is_container) {
-            volumes::remove_tree(&path)?;
+            remove_tree(&path)?;
         }
     }
     for (_, task) in entries(agent.join(TASKS)) {
@@ -120,16 +121,11 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
         // Several containers share a shim's socket.
         let _ = std::fs::remove_file(address.trim_start_matches("unix://"));
     }
-    volumes::unlink_kubelet_dir(&agent)?;
+    node_volumes::unlink_kubelet_dir(&agent)?;
     // Only empty ones go.
-    for folder in [
-        logs::LINKS,
-        sandbox_config::LOG_ROOT,
-        BY_CONTAINER[1],
-        "/var/lib/cni",
-    ] {
+    for folder in [logs::LINKS, logs::LOG_ROOT, BY_CONTAINER[1], "/var/lib/cni"] {
         let _ = std::fs::remove_dir(folder);
     }
-    volumes::remove_tree(&agent)?;
-    volumes::remove_tree(&data_dir.join("agent"))
+    remove_tree(&agent)?;
+    remove_tree(&data_dir.join("agent"))
 }

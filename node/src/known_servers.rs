@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use node_core::api::Servers;
 use node_network::ServiceCache;
-
-use crate::api::Servers;
 
 /// The Service that leads to the API servers.
 const NAMESPACE: &str = "default";

@@ -15,63 +15,35 @@
 //!
 //! Upstream: `pkg/kubelet`.
 
-mod admission;
 mod agent;
-mod api;
-mod config;
-mod containerd;
-mod cpu_manager;
-mod cri;
-mod devices;
-mod dispatch;
 mod enroll;
-mod error;
-mod events;
-mod eviction;
-mod gc;
 mod halt;
-mod images;
 mod known_servers;
-mod kuberuntime;
-mod metrics;
 mod node;
-mod objects;
-mod pleg;
-mod plugin_manager;
-mod pod;
+mod node_key;
 mod preflight;
-mod probes;
-mod resources;
 mod runtime_class;
-mod self_fence;
-mod server;
-mod shared;
-mod shutdown;
-mod static_pods;
-mod stats;
-mod tls;
-mod tunnel;
-mod volumes;
 
-pub use admission::UnsafeSysctls;
-pub use agent::healthz::serve_healthz;
-pub use agent::run;
-pub use config::{
+pub use node_core::config::{
     AgentConfig, CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, DEFAULT_HEALTHZ_PORT,
     DEFAULT_KUBELET_PORT, DEFAULT_PROXY_HEALTHZ_PORT, Identity, KubeletConfig, NodeTaint, Pem,
     PriorityGracePeriod, Reserved, RuntimeConfig,
 };
-pub use containerd::client_environment;
+pub use node_core::error::{AgentError, NameTaken};
+pub use node_core::removal::remove_tree;
+pub use node_core::shutdown::Shutdown;
+pub use node_core::sysctls::UnsafeSysctls;
+pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
+pub use node_runtime::containerd::client_environment;
+pub use node_server::healthz::serve_healthz;
+
+pub use agent::run;
 pub use enroll::{
     CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, cluster_ca, enroll,
     key_hash, pem_der, pem_key_hash, saved_settings,
 };
-pub use error::AgentError;
-pub use eviction::{MinimumReclaim, Signal, Thresholds};
 pub use halt::{halt, wipe};
-pub use node::{NameTaken, NodeKey};
 pub use node_io::find_program;
+pub use node_key::NodeKey;
 pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, VirtualIp, serve_cluster_dns};
 pub use preflight::{PreflightFailure, check_kernel, check_programs};
-pub use shutdown::Shutdown;
-pub use volumes::remove_tree;

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use node_io::find_program;
 use node_network::missing_modules;
-
-use crate::containerd::{SHIM, cni_bin_dir, has_overlayfs};
+use node_runtime::containerd::{SHIM, cni_bin_dir, has_overlayfs};
 
 /// The oldest kernel with `openat2`, by which volumes are opened.
 const OLDEST_KERNEL: [u32; 2] = [5, 6];

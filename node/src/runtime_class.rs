@@ -7,11 +7,10 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use node_core::api;
+use node_runtime::containerd::Handlers;
 use serde_json::json;
 use tokio::sync::watch;
-
-use crate::api;
-use crate::containerd::Handlers;
 
 const PREFIX: &str = "runtime.xebec.io/";
 const RETRY: Duration = Duration::from_secs(10);

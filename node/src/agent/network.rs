@@ -3,13 +3,13 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use node_core::events::Recorder;
 use node_network::{Config, HostPort, Network, NodeAgent};
+use node_pods::host_ports::HostPorts;
+use node_runtime::cri::Cri;
 use tokio::sync::watch;
 
 use super::Agent;
-use crate::cri::Cri;
-use crate::events::Recorder;
-use crate::pod::host_ports::HostPorts;
 
 struct Callbacks {
     cri: Cri,

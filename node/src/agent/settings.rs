@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use cluster_settings::{ClusterSettings, NetworkBackend};
+use node_core::config::AgentConfig;
 use node_network::Backend;
-
-use crate::config::AgentConfig;
 
 /// How often a node that lacks an address of one of the cluster's families looks for it.
 const ADDRESS_POLL: Duration = Duration::from_secs(2);

@@ -5,12 +5,13 @@ use std::time::{Duration, SystemTime};
 use futures::future::join_all;
 use health::Check;
 use kube::{Client, Config};
+use node_core::api;
+use node_core::api::Servers;
+use node_core::tasks::Tasks;
+use node_server::healthz::startup_check;
 
-use super::request::{self, Purpose, Subject};
-use super::{EnrollError, Enrolled, trust};
-use crate::agent::healthz::startup_check;
-use crate::agent::tasks::Tasks;
-use crate::api::{self, Servers};
+use super::request::{Purpose, Subject};
+use super::{EnrollError, Enrolled, request, trust};
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
 /// A connection that is silent for this long is given up.
@@ -77,7 +78,7 @@ impl Enrolled {
         &self,
         servers: &Servers,
         error: &kube::Error,
-    ) -> Result<(), crate::NameTaken> {
+    ) -> Result<(), node_core::error::NameTaken> {
         let outcome = match api::code(error) {
             None => self.rejoin(servers, false).await,
             Some(401) => self.rejoin(servers, true).await,

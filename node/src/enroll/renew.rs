@@ -11,8 +11,8 @@ use health::ClockSteps;
 use kube::Client;
 
 use super::files::Certificate;
-use super::request::{self, Purpose, Subject};
-use super::{EnrollError, Enrolled};
+use super::request::{Purpose, Subject};
+use super::{EnrollError, Enrolled, request};
 
 /// The first wait after a request that failed; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(2);

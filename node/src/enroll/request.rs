@@ -12,12 +12,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
+use node_core::api;
+use node_core::error::NameTaken;
 use node_io::WatchBackoff;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
 use super::{EnrollConfig, EnrollError};
-use crate::api;
-use crate::node::{NameTaken, NodeKey};
+use crate::node_key::NodeKey;
 
 /// Why masters deny a request for the name of another machine.
 const NAME_IN_USE: &str = "NodeNameInUse";

@@ -9,15 +9,15 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
+use node_core::api;
+use node_core::error::AgentError;
+use node_core::tasks::Tasks;
 use node_io::WatchBackoff;
+use node_server::healthz::startup_check;
 
 use super::files::Files;
 use super::join::RETRY;
 use super::{EnrollError, Enrolled, PKI, SETTINGS};
-use crate::agent::healthz::startup_check;
-use crate::agent::tasks::Tasks;
-use crate::api;
-use crate::error::AgentError;
 
 /// The CAs to trust, PEM; the one that signs comes first.
 const CA_SETTING: &str = "cluster-ca";

@@ -3,11 +3,11 @@
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::config::Kubeconfig;
 use kube::{Api, Client, Config};
+use node_core::api;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::EnrollError;
-use crate::api;
 
 /// Why a certificate cannot be read.
 #[derive(Debug, thiserror::Error)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use disk_space::DiskSpace;
 
-use crate::config::AgentConfig;
-use crate::eviction::{Signal, Thresholds};
+use node_core::config::AgentConfig;
+use node_core::thresholds::{Signal, Thresholds};
 
 const PERIOD: Duration = Duration::from_secs(5);
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);

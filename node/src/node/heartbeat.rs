@@ -10,34 +10,32 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::jiff;
 use kube::api::{Api, Patch, PatchParams};
+use node_core::api;
+use node_core::config::AgentConfig;
+use node_core::config::fixed::{REPORT_PERIOD, STATUS_UPDATE_PERIOD};
+use node_core::events::Recorder;
+use node_resources::devices::Capacities;
+use node_resources::eviction::Conditions;
+use node_resources::machine::Machine;
+use node_runtime::cri::runtime_features::RuntimeFeatures;
+use node_runtime::cri::{Cri, runtime_features};
+use node_server::healthz::STARTUP;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::disk::shortage_at;
-use super::machine::Machine;
-use super::readiness::{self, Grace};
+use super::readiness::Grace;
 use super::registration::Registration;
-use super::status::{self, LocalState, RuntimeView};
-use crate::agent::healthz::STARTUP;
-use crate::api;
-use crate::config::AgentConfig;
-use crate::cri::Cri;
-use crate::cri::runtime_features::{self, RuntimeFeatures};
-use crate::devices::Capacities;
-use crate::events::Recorder;
-use crate::eviction::Conditions;
+use super::status::{LocalState, RuntimeView};
+use super::{readiness, status};
 
-/// How often the node status is computed, as the kubelet's `nodeStatusUpdateFrequency`.
-pub(crate) const STATUS_UPDATE_PERIOD: Duration = Duration::from_secs(10);
 /// How often it is looked at while it is not ready, or its status cannot be written.
 const RETRY: Duration = Duration::from_secs(1);
 /// The least time between two updates, and their period while a new node becomes ready.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long a node counts as new.
 const FAST_UPDATE_DURATION: Duration = Duration::from_secs(20);
-/// A status that does not change is still written this often, as the kubelet's `nodeStatusReportFrequency`.
-pub(crate) const REPORT_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// How long the watch may take to show a write. After that it is believed: a restore brings lower versions back.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);

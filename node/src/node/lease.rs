@@ -13,17 +13,17 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
+use node_core::api;
+use node_core::api::Servers;
+use node_core::config::fixed::LEASE_DURATION_SECONDS;
+use node_core::self_fence::Contact;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::registration::Registration;
-use crate::api::{self, Servers};
-use crate::self_fence::Contact;
 
 /// Where all nodes' Leases are.
 const NAMESPACE: &str = "kube-node-lease";
-/// How long a renewal holds, in seconds, as the kubelet's.
-pub(crate) const DURATION_SECONDS: i32 = 40;
 /// The time between two calls. Every second one is a renewal.
 const PERIOD: Duration = Duration::from_secs(4);
 /// A call that takes longer fails the check, but goes on.
@@ -156,7 +156,7 @@ fn renewed(mut lease: Lease, node: &Node) -> Lease {
     }]);
     lease.spec = Some(LeaseSpec {
         holder_identity: Some(name),
-        lease_duration_seconds: Some(DURATION_SECONDS),
+        lease_duration_seconds: Some(LEASE_DURATION_SECONDS),
         renew_time: Some(MicroTime(Timestamp::now())),
         ..Default::default()
     });

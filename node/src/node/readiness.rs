@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use health::Problem;
-
-use crate::agent::healthz::STARTUP;
+use node_server::healthz::STARTUP;
 
 /// Without these, pods do not run or are not reached. `proxy` stands for `proxy-…` as well.
 const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy", "dns"];

@@ -16,18 +16,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, ResourceExt};
+use node_core::config::AgentConfig;
+use node_core::error::{AgentError, NameTaken};
+use node_core::tasks::Tasks;
+use node_core::{api, self_fence};
 use node_io::WatchBackoff;
 use node_network::LocalNode;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::key::{self, NameTaken, NodeKey};
-use crate::agent::tasks::Tasks;
-use crate::config::AgentConfig;
 use crate::enroll::settings;
-use crate::error::AgentError;
-use crate::{api, self_fence};
+use crate::node_key;
+use crate::node_key::NodeKey;
 
 const RETRY: Duration = Duration::from_secs(1);
 /// The Node is read this often even if its watch says nothing.
@@ -359,7 +360,7 @@ impl Registrar {
 
     /// Claims the Node in a dry run, whose rejection the master logs.
     async fn report_name_conflict(&self, key: &str) {
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {key::ANNOTATION: key}}}));
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {node_key::ANNOTATION: key}}}));
         let (nodes, params) = (self.nodes(), PatchParams::default().dry_run());
         let _ =
             api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
@@ -375,7 +376,7 @@ impl Registrar {
                 self_fence::ANNOTATION,
                 config.self_fence.then(|| "true".into()),
             ),
-            (key::ANNOTATION, key.map(str::to_owned)),
+            (node_key::ANNOTATION, key.map(str::to_owned)),
             (PROVIDED_NODE_IP, is_external.then(|| addresses.join(","))),
         ])
     }
@@ -424,7 +425,7 @@ mod tests {
     fn what_becomes_of_a_node() {
         let registered = || Registration::Registered(Arc::default());
         let node = |owner: Option<&str>| -> Node {
-            let annotations = owner.map(|owner| json!({key::ANNOTATION: owner}));
+            let annotations = owner.map(|owner| json!({node_key::ANNOTATION: owner}));
             serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
         };
         let (ours, other, of_0_2) = (node(Some("a")), node(Some("b")), node(None));

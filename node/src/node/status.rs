@@ -15,16 +15,15 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff;
+use node_core::config::AgentConfig;
+use node_core::config::fixed::KUBELET_VERSION;
+use node_resources::cgroups::reserved::allocatable;
+use node_resources::devices::Capacities;
+use node_resources::eviction::Pressure;
+use node_resources::machine::Machine;
+use node_runtime::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
+use node_runtime::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
 
-use super::machine::{Machine, allocatable};
-use crate::config::AgentConfig;
-use crate::containerd::{PROVIDER_BIN_DIR, PROVIDER_CONF_DIR};
-use crate::cri::runtime_features::{HandlerFeatures, RuntimeFeatures};
-use crate::devices::Capacities;
-use crate::eviction::Pressure;
-
-/// The version that the node reports: the Kubernetes that it behaves as, and which agent it is.
-pub(crate) const KUBELET_VERSION: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
 /// The most images that a status lists, as the kubelet's.
 const MAX_IMAGES: usize = 50;
 /// The most names that a status lists of one image.
@@ -317,8 +316,9 @@ pub(super) fn extended_changes<'a>(
 
 #[cfg(test)]
 mod tests {
+    use node_core::config::{Identity, Pem};
+
     use super::*;
-    use crate::config::{Identity, Pem};
 
     fn runtime(network: bool) -> RuntimeView {
         let condition = |kind: &str, status: bool| cri::RuntimeCondition {

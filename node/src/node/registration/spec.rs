@@ -3,8 +3,7 @@
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
 use kube::ResourceExt;
-
-use crate::config::{KubeletConfig, NodeTaint};
+use node_core::config::{KubeletConfig, NodeTaint};
 
 /// A cloud controller manager removes it.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";

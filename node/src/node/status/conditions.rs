@@ -6,9 +6,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
+use node_resources::eviction::Pressure;
 
 use super::LocalState;
-use crate::eviction::Pressure;
 
 /// The type, and then reason and message for True and for False.
 type Row = (Pressure, &'static str, [&'static str; 2], [&'static str; 2]);

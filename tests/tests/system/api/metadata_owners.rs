@@ -112,7 +112,7 @@ const MARKS: &[(&str, End)] = &[
     // Of snapshots in the runtime: the agent removes them with their last user.
     (
         "containerd.io/gc.root",
-        By("node/src/volumes/image/snapshots.rs"),
+        By("node/volumes/src/image/snapshots.rs"),
     ),
     ("control-plane.alpha.kubernetes.io/leader", User),
     ("controller.kubernetes.io/hash", WithObject),
@@ -122,7 +122,7 @@ const MARKS: &[(&str, End)] = &[
     ("csi.storage.k8s.io/serviceAccount.tokens", NoMark),
     (
         "csi.volume.kubernetes.io/nodeid",
-        By("node/src/volumes/csi/csi_node.rs"),
+        By("node/volumes/src/csi/csi_node.rs"),
     ),
     (
         "deployment.kubernetes.io/desired-replicas",
@@ -249,15 +249,15 @@ const MARKS: &[(&str, End)] = &[
     ),
     (
         "local.xebec.io/room",
-        By("node/src/volumes/local/report.rs"),
+        By("node/volumes/src/local/report.rs"),
     ),
     (
         "local.xebec.io/unused-volumes",
-        By("node/src/volumes/local/report.rs"),
+        By("node/volumes/src/local/report.rs"),
     ),
     (
         "local.xebec.io/used-volumes",
-        By("node/src/volumes/local/report.rs"),
+        By("node/volumes/src/local/report.rs"),
     ),
     (
         "networking.k8s.io/service-cidr-finalizer",
@@ -423,7 +423,7 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),
     ("xebec.io/node-key-signature", WithObject),
-    ("xebec.io/self-fence", By("node/src/self_fence.rs")),
+    ("xebec.io/self-fence", By("node/core/src/self_fence.rs")),
     ("xebec.io/servicelb", NoMark),
     (
         "xebec.io/wireguard-public-key",

@@ -178,17 +178,17 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the agent, with every heartbeat",
     ),
     (
-        "node/src/pod/conditions.rs",
+        "node/pods/src/pod/conditions.rs",
         &["ContainersReady", "Initialized", "Ready"],
         "the agent, with every status",
     ),
     (
-        "node/src/pod/resize.rs",
+        "node/pods/src/pod/resize.rs",
         &["PodResizeInProgress", "PodResizePending"],
         "the agent, with every status",
     ),
     (
-        "node/src/volumes/claims/expansion.rs",
+        "node/volumes/src/claims/expansion.rs",
         &["FileSystemResizePending", "NodeResizeError", "Resizing"],
         "the agent, when the file system has grown",
     ),

@@ -1,0 +1,232 @@
+//! The API servers that are known, which of them is in use, and failover to another.
+
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+use crate::error::AgentError;
+
+/// An API server's host and port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Server {
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl Server {
+    fn parse(url: &str) -> Result<Self, AgentError> {
+        let bad = || AgentError::ServerAddress(url.to_string());
+        let uri: http::Uri = url.parse().map_err(|_| bad())?;
+        if uri.scheme_str() != Some("https") {
+            return Err(bad());
+        }
+        let host = uri.host().ok_or_else(bad)?;
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_string();
+        Ok(Server {
+            host,
+            port: uri.port_u16().unwrap_or(443),
+        })
+    }
+
+    pub(super) fn url(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("https://[{}]:{}", self.host, self.port),
+            false => format!("https://{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// The servers known now. Shared, so that the list can follow the cluster's.
+#[derive(Clone)]
+pub struct Servers {
+    configured: Arc<Vec<Server>>,
+    list: Arc<RwLock<Vec<Server>>>,
+    current: Arc<AtomicUsize>,
+    changes: watch::Sender<()>,
+    /// The connections that are open.
+    sockets: Arc<Mutex<Vec<Weak<TcpStream>>>>,
+}
+
+impl Servers {
+    pub fn parse(urls: &[String]) -> Result<Self, AgentError> {
+        let list = urls
+            .iter()
+            .map(|url| Server::parse(url))
+            .collect::<Result<Vec<_>, _>>()?;
+        if list.is_empty() {
+            return Err(AgentError::ServerAddress(String::new()));
+        }
+        Ok(Servers {
+            configured: Arc::new(list.clone()),
+            list: Arc::new(RwLock::new(list)),
+            current: Arc::default(),
+            changes: watch::Sender::new(()),
+            sockets: Arc::default(),
+        })
+    }
+
+    /// Takes over the servers that the cluster names; those that were configured stay as the last resort. Whether they are
+    /// others than before.
+    pub fn learn(&self, found: Vec<(std::net::IpAddr, u16)>) -> bool {
+        let server = |(ip, port): (std::net::IpAddr, u16)| Server {
+            host: ip.to_string(),
+            port,
+        };
+        let mut next: Vec<Server> = found.into_iter().map(server).collect();
+        let missing = self.configured.iter().filter(|s| !next.contains(s));
+        next.extend(missing.cloned().collect::<Vec<_>>());
+        let mut list = self.list.write();
+        if *list == next {
+            return false;
+        }
+        let current = list[self.current.load(Ordering::Relaxed) % list.len()].clone();
+        let index = next.iter().position(|s| *s == current).unwrap_or(0);
+        tracing::debug!(servers = ?next, "the list of API servers changed");
+        *list = next;
+        self.current.store(index, Ordering::Relaxed);
+        drop(list);
+        self.changes.send_replace(());
+        true
+    }
+
+    /// Notifies when the list changes.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Their URLs.
+    pub fn urls(&self) -> Vec<String> {
+        self.list.read().iter().map(Server::url).collect()
+    }
+
+    /// The one that is in use, or is tried first.
+    pub fn current_url(&self) -> String {
+        let list = self.list.read();
+        list[self.current.load(Ordering::Relaxed) % list.len()].url()
+    }
+
+    pub(super) fn connected(&self, index: usize, socket: &Arc<TcpStream>) {
+        self.current.store(index, Ordering::Relaxed);
+        let mut sockets = self.sockets.lock();
+        sockets.retain(|socket| socket.strong_count() > 0);
+        sockets.push(Arc::downgrade(socket));
+    }
+
+    /// Closes the connection. The next one shows the certificate that is on the disk now.
+    pub fn reconnect(&self) {
+        let sockets = std::mem::take(&mut *self.sockets.lock());
+        for socket in sockets.iter().filter_map(Weak::upgrade) {
+            // It may have ended already.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
+
+    /// Leaves a server that keeps failing so, if another connection may fare better.
+    pub fn fail_over(&self, error: &kube::Error) {
+        let helps = match super::code(error) {
+            Some(401) => true,
+            None | Some(500..) => self.list.read().len() > 1,
+            Some(_) => false,
+        };
+        if helps {
+            self.current.fetch_add(1, Ordering::Relaxed);
+            self.reconnect();
+        }
+    }
+
+    /// The servers, the one that responded last first.
+    pub(super) fn in_failover_order(&self) -> Vec<(usize, Server)> {
+        let list = self.list.read();
+        let start = self.current.load(Ordering::Relaxed) % list.len();
+        (0..list.len())
+            .map(|i| (start + i) % list.len())
+            .map(|i| (i, list[i].clone()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_addresses() {
+        let server = Server::parse("https://[::1]:6443").expect("valid");
+        assert_eq!(
+            server,
+            Server {
+                host: "::1".into(),
+                port: 6443
+            }
+        );
+        for url in ["https://[::1]:6443", "https://master-1:443"] {
+            assert_eq!(Server::parse(url).expect("valid").url(), url);
+        }
+        assert!(Server::parse("http://a:1").is_err());
+        assert!(Servers::parse(&[]).is_err());
+    }
+
+    #[test]
+    fn the_server_that_answered_last_is_first() {
+        let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
+        servers.current.store(1, Ordering::Relaxed);
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
+        assert_eq!(hosts, ["b", "a"]);
+    }
+
+    #[test]
+    fn learned_servers_come_first_and_the_present_one_stays() {
+        let servers = Servers::parse(&["https://10.0.0.2:6443".into()]).expect("valid");
+        servers.learn(vec![
+            ([10, 0, 0, 1].into(), 6443),
+            ([10, 0, 0, 2].into(), 6443),
+        ]);
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
+        assert_eq!(hosts, ["10.0.0.2", "10.0.0.1"]);
+        servers.learn(vec![([10, 0, 0, 3].into(), 6443)]);
+        let hosts: Vec<String> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.host)
+            .collect();
+        assert_eq!(hosts, ["10.0.0.2", "10.0.0.3"]);
+    }
+
+    #[test]
+    fn a_failing_server_is_left_with_its_connection() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
+        servers.connected(0, &socket);
+        servers.fail_over(&kube::Error::Service("no response".into()));
+        assert_eq!(servers.in_failover_order()[0].1.host, "b");
+        assert!(std::io::Write::write(&mut &*socket, b"x").is_err());
+    }
+
+    #[test]
+    fn masters_may_share_an_address() {
+        let servers = Servers::parse(&["https://10.0.0.1:6444".into()]).expect("valid");
+        let ip = std::net::IpAddr::from([10, 0, 0, 1]);
+        servers.learn(vec![(ip, 6443), (ip, 6444), (ip, 6445)]);
+        let ports: Vec<u16> = servers
+            .in_failover_order()
+            .into_iter()
+            .map(|(_, s)| s.port)
+            .collect();
+        assert_eq!(ports, [6444, 6445, 6443]);
+    }
+}

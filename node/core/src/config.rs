@@ -1,0 +1,235 @@
+//! The agent's configuration: one typed struct, filled by the binary from flags and files.
+//!
+//! It is here so that no other file reads flags, environment or configuration files. It must not know what the values
+//! are used for.
+//!
+//! Upstream: `pkg/kubelet/apis/config`.
+
+pub mod fixed;
+mod kubelet;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use cluster_settings::ClusterSettings;
+use health::Health;
+use ipnet::{IpNet, Ipv4Net};
+use node_network::{Backend, ProxyMode};
+use tokio::sync::watch;
+
+pub use self::kubelet::{
+    CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, KubeletConfig, PriorityGracePeriod,
+    Reserved, RuntimeConfig,
+};
+use crate::sysctls::UnsafeSysctls;
+
+/// Port of the agent's TLS API, as the kubelet's.
+pub const DEFAULT_KUBELET_PORT: u16 = 10250;
+/// Port of the loopback health endpoint, as the kubelet's.
+pub const DEFAULT_HEALTHZ_PORT: u16 = 10248;
+/// Port of the service proxy's health, as kube-proxy's.
+pub const DEFAULT_PROXY_HEALTHZ_PORT: u16 = 10256;
+
+/// PEM data, or a file that holds it. A file is read again whenever it is used, so a renewed certificate needs no restart.
+#[derive(Clone)]
+pub enum Pem {
+    /// Read from this path.
+    Path(PathBuf),
+    /// The text itself.
+    Inline(String),
+}
+
+impl Pem {
+    /// The PEM text.
+    pub fn read(&self) -> std::io::Result<Vec<u8>> {
+        match self {
+            Pem::Path(path) => std::fs::read(path)
+                .map_err(|e| std::io::Error::new(e.kind(), format!("{}: {e}", path.display()))),
+            Pem::Inline(text) => Ok(text.clone().into_bytes()),
+        }
+    }
+}
+
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Pem::Path(path) => write!(f, "Path({})", path.display()),
+            Pem::Inline(_) => f.write_str("Inline(..)"),
+        }
+    }
+}
+
+/// A certificate chain and its private key.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    /// Certificate, then intermediates.
+    pub cert: Pem,
+    /// Private key (PKCS#8, PKCS#1 or SEC1).
+    pub key: Pem,
+}
+
+/// A taint that the node registers with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeTaint {
+    /// Taint key.
+    pub key: String,
+    /// Taint value, may be empty.
+    pub value: String,
+    /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
+    pub effect: String,
+}
+
+impl std::fmt::Display for NodeTaint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let sign = if self.value.is_empty() { "" } else { "=" };
+        write!(f, "{}{sign}{}:{}", self.key, self.value, self.effect)
+    }
+}
+
+/// Decodes, defaults and validates the manifest of a static pod, for the node of that name.
+pub type ReadStaticPod =
+    fn(
+        &std::path::Path,
+        &str,
+    ) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Everything an agent needs to run.
+#[derive(Debug, Clone)]
+pub struct AgentConfig {
+    /// API servers, `https://HOST:PORT`, tried in turn; at least one.
+    pub servers: Vec<String>,
+    /// The cluster's CA, that signs the API servers' certificates.
+    pub server_ca: Pem,
+    /// Who the agent is to the API (`system:node:NAME` in `system:nodes`).
+    pub client_identity: Identity,
+    /// The certificate of the listener on `kubelet_port`.
+    pub serving_identity: Identity,
+    /// The CA of those who may authenticate to that listener by certificate.
+    pub client_ca: Pem,
+    /// The Node object's name.
+    pub node_name: String,
+    /// The node's primary InternalIP; other nodes and the API server reach it there.
+    pub node_ip: IpAddr,
+    /// Its InternalIPs: `node_ip`, then at most one of the other family.
+    pub node_ips: Vec<IpAddr>,
+    /// Finds the machine's address of the other family than the given one's. It becomes an InternalIP if the cluster has that family.
+    pub second_address: fn(IpAddr) -> Option<IpAddr>,
+    /// The API server's rules, which this crate does not know.
+    pub read_static_pod: ReadStaticPod,
+    /// The cluster's settings, on a master. They override the fields here; a node that joined by a token reads them from the API.
+    pub settings: Option<watch::Receiver<ClusterSettings>>,
+    /// Its ExternalIPs.
+    pub node_external_ips: Vec<IpAddr>,
+    /// The interface towards other nodes, if it is not that of the node's address.
+    pub interface: Option<String>,
+    /// The file that names the resolvers of other names, if it is not the host's.
+    pub resolv_conf: Option<PathBuf>,
+    /// `DATA_DIR/agent`: pods' volumes, the runtime's state, image archives.
+    pub data_dir: PathBuf,
+    /// `unix:///path` of a CRI runtime. None: the agent starts and supervises its own containerd.
+    pub container_runtime_endpoint: Option<String>,
+    /// TLS listener for the API server.
+    pub kubelet_port: u16,
+    /// Loopback health listener; 0 turns it off.
+    pub healthz_port: u16,
+    /// Plain HTTP listener for reading without an account; 0 turns it off.
+    pub read_only_port: u16,
+    /// Plain HTTP listener for the metrics of containers; 0 turns it off.
+    pub cadvisor_port: u16,
+    /// Plain HTTP listener for the service proxy's health; 0 turns it off.
+    pub proxy_healthz_port: u16,
+    /// Where the service proxy serves `/metrics` and `/proxyMode`.
+    pub proxy_metrics_address: Option<SocketAddr>,
+    /// What pods get as nameservers.
+    pub cluster_dns: Vec<IpAddr>,
+    /// DNS suffix of services and pods.
+    pub cluster_domain: String,
+    /// Addresses of all pods, the primary family first.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// Addresses of all Services, the primary family first.
+    pub service_cidrs: Vec<IpNet>,
+    /// How packets reach the pods of other nodes.
+    pub backend: Backend,
+    /// Whether to run the service proxy.
+    pub service_proxy: bool,
+    /// Whether to enforce NetworkPolicies.
+    pub network_policy: bool,
+    /// Whether to serve the cluster DNS.
+    pub dns: bool,
+    /// Whether to announce the addresses of LoadBalancer Services.
+    pub load_balancer: bool,
+    /// Which firewall the service proxy writes.
+    pub proxy_mode: ProxyMode,
+    /// What a kubelet can be told too.
+    pub kubelet: KubeletConfig,
+    /// The container runtime and its registries.
+    pub runtime: RuntimeConfig,
+    /// The folder of new local volumes, if it is not in `data_dir`.
+    pub local_storage_path: Option<PathBuf>,
+    /// These settings as the fields of a KubeletConfiguration, for `/configz`.
+    pub configz: serde_json::Map<String, serde_json::Value>,
+    /// The sysctls that pods may set besides the safe ones.
+    pub allowed_unsafe_sysctls: UnsafeSysctls,
+    /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
+    pub self_fence: bool,
+    /// Where the agent's parts report; `/healthz` shows it.
+    pub health: Health,
+    /// Whether the machine is shutting down.
+    pub shutdown: crate::shutdown::Shutdown,
+}
+
+impl AgentConfig {
+    /// A configuration with every default, for an agent that joins `server` as `node_name`.
+    pub fn new(
+        server: impl Into<String>,
+        server_ca: Pem,
+        client_identity: Identity,
+        serving_identity: Identity,
+        node_name: impl Into<String>,
+        node_ip: IpAddr,
+        data_dir: impl Into<PathBuf>,
+    ) -> Self {
+        AgentConfig {
+            servers: vec![server.into()],
+            client_ca: server_ca.clone(),
+            server_ca,
+            client_identity,
+            serving_identity,
+            node_name: node_name.into(),
+            node_ip,
+            node_ips: vec![node_ip],
+            second_address: |_| None,
+            read_static_pod: |_, _| Err("this program reads no manifests".into()),
+            settings: None,
+            node_external_ips: Vec::new(),
+            interface: None,
+            resolv_conf: None,
+            data_dir: data_dir.into(),
+            container_runtime_endpoint: None,
+            kubelet_port: DEFAULT_KUBELET_PORT,
+            healthz_port: DEFAULT_HEALTHZ_PORT,
+            read_only_port: 0,
+            cadvisor_port: 0,
+            proxy_healthz_port: DEFAULT_PROXY_HEALTHZ_PORT,
+            proxy_metrics_address: None,
+            cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
+            cluster_domain: "cluster.local".into(),
+            cluster_cidrs: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16).into()],
+            service_cidrs: vec![Ipv4Net::new_assert(Ipv4Addr::new(10, 43, 0, 0), 16).into()],
+            backend: Backend::default(),
+            service_proxy: true,
+            network_policy: true,
+            dns: true,
+            load_balancer: true,
+            proxy_mode: ProxyMode::default(),
+            kubelet: KubeletConfig::default(),
+            runtime: RuntimeConfig::default(),
+            local_storage_path: None,
+            configz: serde_json::Map::new(),
+            allowed_unsafe_sysctls: UnsafeSysctls::default(),
+            self_fence: false,
+            health: Health::default(),
+            shutdown: crate::shutdown::Shutdown::default(),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The settings that a KubeletConfiguration has too, named as its fields, and those of the container runtime. Plain data.
+//!
+//! Upstream: `pkg/kubelet/apis/config/types.go`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use component_helpers::Quantity;
+
+use super::NodeTaint;
+use crate::thresholds::{MinimumReclaim, Thresholds};
+
+/// Quantities by resource: `cpu`, `memory`, `ephemeral-storage`, `pid`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Reserved(pub BTreeMap<String, Quantity>);
+
+impl Reserved {
+    /// In bytes or processes. None if the resource is not named.
+    pub fn value(&self, resource: &str) -> Option<u64> {
+        u64::try_from(self.0.get(resource)?.value()).ok()
+    }
+
+    /// In thousandths of a CPU.
+    pub fn cpu_millis(&self) -> Option<u64> {
+        u64::try_from(self.0.get("cpu")?.milli_value()).ok()
+    }
+}
+
+/// Who makes cgroups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CgroupDriver {
+    Cgroupfs,
+    Systemd,
+}
+
+/// Whether containers get CPUs of their own.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum CpuManagerPolicy {
+    #[default]
+    None,
+    Static,
+}
+
+/// Options of the static policy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CpuManagerPolicyOptions {
+    /// Containers get whole cores, with all their threads.
+    pub full_pcpus_only: bool,
+    /// No pod runs on the reserved CPUs.
+    pub strict_cpu_reservation: bool,
+}
+
+/// The time that pods get at a shutdown, from this priority up to the next one that is listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PriorityGracePeriod {
+    pub priority: i32,
+    pub period: Duration,
+}
+
+/// What the kubelet's flags and its configuration file set.
+#[derive(Debug, Clone)]
+pub struct KubeletConfig {
+    pub node_labels: BTreeMap<String, String>,
+    pub register_with_taints: Vec<NodeTaint>,
+    pub provider_id: Option<String>,
+    /// `--cloud-provider=external`: a cloud controller manager initializes the Node and sets its addresses.
+    pub external_cloud_provider: bool,
+    pub max_pods: u32,
+    pub seccomp_default: bool,
+    /// In bytes.
+    pub container_log_max_size: u64,
+    /// The present one included.
+    pub container_log_max_files: usize,
+    pub container_log_monitor_interval: Duration,
+    /// 100 turns the collection by usage off.
+    pub image_gc_high_threshold_percent: u8,
+    pub image_gc_low_threshold_percent: u8,
+    pub image_minimum_gc_age: Duration,
+    /// Zero: no limit.
+    pub image_maximum_gc_age: Duration,
+    pub eviction_hard: Thresholds,
+    pub eviction_soft: Thresholds,
+    /// By signal.
+    pub eviction_soft_grace_period: BTreeMap<String, Duration>,
+    pub eviction_minimum_reclaim: MinimumReclaim,
+    /// None: pods get their own grace period.
+    pub eviction_max_pod_grace_period: Option<Duration>,
+    pub eviction_pressure_transition_period: Duration,
+    /// Whether pods' limits of ephemeral storage are enforced.
+    pub local_storage_capacity_isolation: bool,
+    pub system_reserved: Reserved,
+    pub kube_reserved: Reserved,
+    /// `pods` or nothing.
+    pub enforce_node_allocatable: Vec<String>,
+    /// None: half of what all pods have. 0 or less: no limit.
+    pub pod_pids_limit: Option<i64>,
+    /// Whether CPU limits are enforced.
+    pub cpu_cfs_quota: bool,
+    /// None: what suits the machine and the runtime.
+    pub cgroup_driver: Option<CgroupDriver>,
+    pub cpu_manager_policy: CpuManagerPolicy,
+    pub cpu_manager_policy_options: CpuManagerPolicyOptions,
+    pub cpu_manager_reconcile_period: Duration,
+    /// CPU numbers, ascending.
+    pub reserved_system_cpus: Vec<u32>,
+    pub shutdown_grace_period: Duration,
+    pub shutdown_grace_period_critical_pods: Duration,
+    /// If it is not empty, it replaces the two above.
+    pub shutdown_grace_period_by_pod_priority: Vec<PriorityGracePeriod>,
+    /// None: the default folder. An empty path: no static pods.
+    pub static_pod_path: Option<PathBuf>,
+    pub enable_system_log_handler: bool,
+}
+
+impl Default for KubeletConfig {
+    fn default() -> Self {
+        Self {
+            node_labels: BTreeMap::new(),
+            register_with_taints: Vec::new(),
+            provider_id: None,
+            external_cloud_provider: false,
+            max_pods: 110,
+            seccomp_default: false,
+            container_log_max_size: 10 << 20,
+            container_log_max_files: 5,
+            container_log_monitor_interval: Duration::from_secs(10),
+            image_gc_high_threshold_percent: 85,
+            image_gc_low_threshold_percent: 80,
+            image_minimum_gc_age: Duration::from_secs(120),
+            image_maximum_gc_age: Duration::ZERO,
+            eviction_hard: Thresholds::default_hard(),
+            eviction_soft: Thresholds::default(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_minimum_reclaim: MinimumReclaim::default(),
+            eviction_max_pod_grace_period: Some(Duration::ZERO),
+            eviction_pressure_transition_period: Duration::from_secs(300),
+            local_storage_capacity_isolation: true,
+            system_reserved: Reserved::default(),
+            kube_reserved: Reserved::default(),
+            enforce_node_allocatable: vec!["pods".into()],
+            pod_pids_limit: None,
+            cpu_cfs_quota: true,
+            cgroup_driver: None,
+            cpu_manager_policy: CpuManagerPolicy::None,
+            cpu_manager_policy_options: CpuManagerPolicyOptions::default(),
+            cpu_manager_reconcile_period: Duration::from_secs(10),
+            reserved_system_cpus: Vec::new(),
+            shutdown_grace_period: Duration::from_secs(90),
+            shutdown_grace_period_critical_pods: Duration::from_secs(30),
+            shutdown_grace_period_by_pod_priority: Vec::new(),
+            static_pod_path: None,
+            enable_system_log_handler: true,
+        }
+    }
+}
+
+/// Settings of the container runtime and of pulls, named as k3s' flags. Paths are absolute; None is the default.
+#[derive(Debug, Clone, Default)]
+pub struct RuntimeConfig {
+    /// `registries.yaml`.
+    pub private_registry: Option<PathBuf>,
+    pub snapshotter: Option<String>,
+    pub selinux: Option<bool>,
+    pub default_runtime: Option<String>,
+    pub image_credential_provider_config: Option<PathBuf>,
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
+}

@@ -1,0 +1,92 @@
+//! Why an agent could not start or had to stop. Faults of single pods are no agent errors: they become events and status.
+
+use std::path::PathBuf;
+
+/// An error that ends the agent.
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    /// The list of API servers is empty or an entry is no `https://HOST:PORT`.
+    #[error("API server address {0:?} is not of the form https://HOST:PORT")]
+    ServerAddress(String),
+    /// A certificate or key cannot be read or does not fit.
+    #[error("TLS identity: {what}: {source}")]
+    Identity {
+        /// Which part of the identity.
+        what: &'static str,
+        /// Why it cannot be used.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// A file or directory of the agent's own.
+    #[error("{path}: {source}", path = path.display())]
+    Io {
+        /// What was touched.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// A port cannot be bound.
+    #[error(transparent)]
+    Listen(#[from] node_io::connections::ListenError),
+    /// The container runtime cannot be set up.
+    #[error("container runtime {endpoint}: {source}")]
+    Runtime {
+        /// The endpoint asked for.
+        endpoint: String,
+        /// Why it cannot be used.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Reservations or CPU settings that the machine cannot meet.
+    #[error(transparent)]
+    Resources(Box<dyn std::error::Error + Send + Sync>),
+    /// Another machine has the node's name.
+    #[error(transparent)]
+    NameTaken(#[from] NameTaken),
+    /// The API rejects the node.
+    #[error("register node {name}: {source}")]
+    Register {
+        /// The node's name.
+        name: String,
+        /// The API's error.
+        #[source]
+        source: Box<kube::Error>,
+    },
+}
+
+/// The Node of this name is another machine's.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error(
+    "the Node {0:?} belongs to another machine: give this one a name of its own with --node-name, or, if that machine is \
+     gone or this is its reinstallation, free the name with `kubectl delete node {0}`"
+)]
+pub struct NameTaken(pub String);
+
+impl AgentError {
+    /// Wraps an I/O error with the path that it is about.
+    pub fn io(path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> AgentError {
+        let path = path.into();
+        move |source| AgentError::Io { path, source }
+    }
+
+    /// Says of which directory the volumes cannot be used.
+    pub fn volumes(path: &std::path::Path) -> impl FnOnce(tonic::Status) -> AgentError {
+        let failed = AgentError::io(path);
+        move |status| failed(std::io::Error::other(status.message().to_string()))
+    }
+}
+
+/// Several errors in one line, as `utilerrors.Aggregate` prints them: each distinct message once, in brackets if there are several.
+pub fn aggregate(errors: &[impl std::error::Error]) -> String {
+    let mut messages = Vec::new();
+    for message in errors.iter().map(ToString::to_string) {
+        if !messages.contains(&message) {
+            messages.push(message);
+        }
+    }
+    match messages.as_slice() {
+        [one] => one.clone(),
+        many => format!("[{}]", many.join(", ")),
+    }
+}

@@ -1,0 +1,214 @@
+//! Kubernetes Events about pods and the node: the objects' references, and the agent's sink for `event_recorder`.
+//!
+//! It is here so that no worker waits for the API to say something. It must not know why something is said.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/tools/record`, `pkg/kubelet/events`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use event_recorder::{EventType, Occurrence, Options, Sink, WriteError, Writer};
+use k8s_openapi::api::core::v1::{Container, Event, ObjectReference, PersistentVolumeClaim, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Api, Patch, PatchParams, PostParams};
+use serde_json::Value;
+
+use crate::tasks::Tasks;
+use crate::{api, spec};
+
+/// The delay between two tries to write an Event, as the kubelet's.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Says things about objects of the API.
+#[derive(Clone)]
+pub struct Recorder(Option<event_recorder::Recorder>);
+
+impl Recorder {
+    /// A recorder, and the task that sends what it records, as `host`.
+    pub fn start(client: kube::Client, host: &str, tasks: &Tasks) -> Recorder {
+        let options = Options {
+            component: "kubelet",
+            host: Some(host.into()),
+            concurrency: 1,
+            retry_delay: RETRY_DELAY,
+        };
+        let (recorder, writer) = event_recorder::Recorder::new(Box::new(ApiSink(client)), options);
+        tasks.keep_running("events", writer, Writer::run);
+        Recorder(Some(recorder))
+    }
+
+    /// A recorder that discards everything, for tests.
+    pub fn silent() -> Recorder {
+        Recorder(None)
+    }
+
+    fn push(&self, occurrence: Occurrence) {
+        if let Some(recorder) = &self.0 {
+            recorder.record(occurrence);
+        }
+    }
+
+    /// Says something normal about a pod, or one of its containers.
+    pub fn normal(
+        &self,
+        pod: &Pod,
+        container: Option<&str>,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) {
+        let about = pod_reference(pod, container);
+        self.push(occurrence(about, false, reason.into(), message.into()));
+    }
+
+    /// Warns about a pod, or one of its containers.
+    pub fn warning(
+        &self,
+        pod: &Pod,
+        container: Option<&str>,
+        reason: impl Into<String>,
+        message: impl Into<String>,
+    ) {
+        let about = pod_reference(pod, container);
+        self.push(occurrence(about, true, reason.into(), message.into()));
+    }
+
+    /// Warns about a pod, with details for programs.
+    pub fn annotated_warning(
+        &self,
+        pod: &Pod,
+        reason: &'static str,
+        message: String,
+        annotations: BTreeMap<String, String>,
+    ) {
+        self.push(Occurrence {
+            annotations: Some(annotations).filter(|all| !all.is_empty()),
+            ..occurrence(pod_reference(pod, None), true, reason.into(), message)
+        });
+    }
+
+    /// Warns about a Service, given by namespace and name.
+    pub fn service(&self, key: &(String, String), reason: &'static str, message: String) {
+        let (namespace, name) = key;
+        let object = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Service".into()),
+            namespace: Some(namespace.clone()),
+            name: Some(name.clone()),
+            uid: Some(format!("{namespace}/{name}")),
+            ..Default::default()
+        };
+        self.push(occurrence(object, true, reason.into(), message));
+    }
+
+    /// Says something about a claim.
+    pub fn claim(
+        &self,
+        claim: &PersistentVolumeClaim,
+        warning: bool,
+        reason: &'static str,
+        message: String,
+    ) {
+        let metadata = &claim.metadata;
+        let object = ObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("PersistentVolumeClaim".into()),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            uid: metadata.uid.clone(),
+            resource_version: metadata.resource_version.clone(),
+            field_path: None,
+        };
+        self.push(occurrence(object, warning, reason.into(), message));
+    }
+
+    /// Says something about the node.
+    pub fn node(
+        &self,
+        name: &str,
+        warning: bool,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) {
+        let object = ObjectReference {
+            kind: Some("Node".into()),
+            name: Some(name.into()),
+            uid: Some(name.into()),
+            ..Default::default()
+        };
+        self.push(occurrence(object, warning, reason.into(), message.into()));
+    }
+}
+
+fn pod_reference(pod: &Pod, container: Option<&str>) -> ObjectReference {
+    let field_path = container.map(|name| {
+        let in_list = |list: &[Container]| list.iter().any(|c| c.name == name);
+        let list = if in_list(spec::init_containers(pod)) {
+            "initContainers"
+        } else if in_list(spec::containers(pod)) {
+            "containers"
+        } else {
+            "ephemeralContainers"
+        };
+        format!("spec.{list}{{{name}}}")
+    });
+    ObjectReference {
+        api_version: Some("v1".into()),
+        kind: Some("Pod".into()),
+        namespace: pod.metadata.namespace.clone(),
+        name: pod.metadata.name.clone(),
+        uid: pod.metadata.uid.clone(),
+        resource_version: pod.metadata.resource_version.clone(),
+        field_path,
+    }
+}
+
+fn occurrence(
+    regarding: ObjectReference,
+    warning: bool,
+    reason: String,
+    message: String,
+) -> Occurrence {
+    Occurrence {
+        regarding,
+        event_type: if warning {
+            EventType::Warning
+        } else {
+            EventType::Normal
+        },
+        reason,
+        message,
+        annotations: None,
+        at: Timestamp::now(),
+    }
+}
+
+struct ApiSink(kube::Client);
+
+fn failed(error: kube::Error) -> WriteError {
+    WriteError {
+        code: api::code(&error),
+        message: api::message(&error),
+    }
+}
+
+#[async_trait]
+impl Sink for ApiSink {
+    async fn create(&self, namespace: &str, event: &Event) -> Result<(), WriteError> {
+        let events: Api<Event> = Api::namespaced(self.0.clone(), namespace);
+        let created = events.create(&PostParams::default(), event).await;
+        created.map(drop).map_err(failed)
+    }
+
+    async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError> {
+        let events: Api<Event> = Api::namespaced(self.0.clone(), namespace);
+        let patched = events
+            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
+            .await;
+        patched.map(drop).map_err(failed)
+    }
+
+    fn dropped(&self, reason: &'static str, occurrences: u64) {
+        tracing::debug!(reason, occurrences, "dropped an Event");
+    }
+}

@@ -1,0 +1,50 @@
+//! The errors of mounting and unmounting.
+
+use std::io;
+use std::path::PathBuf;
+
+use nix::errno::Errno;
+use tonic::Status;
+
+/// An I/O error or an errno.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why something cannot be mounted or unmounted.
+#[derive(Debug, thiserror::Error)]
+pub enum MountError {
+    #[error("read /proc/self/mountinfo: {0}")]
+    MountInfo(#[source] io::Error),
+    #[error("mount {fs_type} on {}: {source}", target.display())]
+    Mount {
+        fs_type: String,
+        target: PathBuf,
+        source: Errno,
+    },
+    #[error("bind {} to {}: {source}", from.display(), to.display())]
+    Bind {
+        from: PathBuf,
+        to: PathBuf,
+        source: Errno,
+    },
+    #[error("make the mount of {} shared: {source}", path.display())]
+    Share { path: PathBuf, source: Cause },
+    #[error("failed to prepare subPath for volumeMount \"{subpath}\": {source}")]
+    SubPath { subpath: String, source: Cause },
+    #[error("snapshots of type {0} cannot be mounted")]
+    SnapshotType(String),
+    #[error("unmount {}: {source}", path.display())]
+    Unmount { path: PathBuf, source: Errno },
+    #[error("{} is not empty", .0.display())]
+    NotEmpty(PathBuf),
+    #[error("remove the mount point {}: {source}", path.display())]
+    RemoveMountPoint { path: PathBuf, source: io::Error },
+    #[error("detach the loop device {}: {source}", device.display())]
+    Detach { device: PathBuf, source: Cause },
+}
+
+/// For the drivers inside the agent.
+impl From<MountError> for Status {
+    fn from(error: MountError) -> Status {
+        Status::internal(error.to_string())
+    }
+}

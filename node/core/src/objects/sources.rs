@@ -1,0 +1,96 @@
+//! The API objects that pods take their environment and volumes from, behind one cache.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
+use node_network::{ServiceCache, ServiceInfo};
+use tokio::sync::Notify;
+
+use super::references::{References, references};
+use super::{CacheError, Objects};
+use crate::spec;
+
+/// How long a static pod waits for the list of Services. It starts without a master too.
+const STATIC_POD_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// The objects that a pod's spec refers to, by name, as far as they exist.
+#[derive(Debug, Clone, Default)]
+pub struct Sources {
+    pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
+    pub secrets: BTreeMap<String, Arc<Secret>>,
+    pub claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
+    /// Services of the pod's namespace, and `kubernetes` of the default one.
+    pub services: Vec<Arc<ServiceInfo>>,
+}
+
+/// Services, and the ConfigMaps, Secrets and claims that this node's pods refer to.
+pub struct SourceCache {
+    config_maps: Objects<ConfigMap>,
+    secrets: Objects<Secret>,
+    claims: Objects<PersistentVolumeClaim>,
+    services: Arc<ServiceCache>,
+}
+
+impl SourceCache {
+    pub fn new(client: &kube::Client, services: Arc<ServiceCache>) -> SourceCache {
+        SourceCache {
+            config_maps: Objects::new(client.clone()),
+            secrets: Objects::new(client.clone()),
+            claims: Objects::new(client.clone()),
+            services,
+        }
+    }
+
+    /// Watches exactly the objects that the pod refers to; `changed` is notified whenever one of them changes.
+    pub fn register(&self, pod: &Pod, changed: &Arc<Notify>) {
+        let found = references(pod);
+        let (uid, namespace) = (spec::uid(pod), spec::namespace(pod));
+        self.config_maps
+            .hold(uid, namespace, &found.config_maps, changed);
+        self.secrets.hold(uid, namespace, &found.secrets, changed);
+        self.claims.hold(uid, namespace, &found.claims, changed);
+    }
+
+    /// Ends the watches that no other pod needs.
+    pub fn unregister(&self, uid: &str) {
+        self.config_maps.release(uid);
+        self.secrets.release(uid);
+        self.claims.release(uid);
+    }
+
+    /// The objects that a pod refers to, as they are now. The pod must be registered.
+    pub async fn get(&self, pod: &Pod) -> Result<Sources, CacheError> {
+        let References {
+            config_maps,
+            secrets,
+            claims,
+        } = references(pod);
+        let namespace = spec::namespace(pod);
+        let mut sources = Sources::default();
+        for name in config_maps {
+            if let Some(found) = self.config_maps.get(namespace, &name).await? {
+                sources.config_maps.insert(name, found);
+            }
+        }
+        for name in secrets {
+            if let Some(found) = self.secrets.get(namespace, &name).await? {
+                sources.secrets.insert(name, found);
+            }
+        }
+        for name in claims {
+            if let Some(found) = self.claims.get(namespace, &name).await? {
+                sources.claims.insert(name, found);
+            }
+        }
+        // Variables of services must be complete from a container's first start on.
+        let mut progress = self.services.progress();
+        let synced = progress.wait_for(|p| p.synced());
+        match spec::is_static(pod) {
+            true => drop(tokio::time::timeout(STATIC_POD_WAIT, synced).await),
+            false => drop(synced.await),
+        }
+        sources.services = self.services.state().services().cloned().collect();
+        Ok(sources)
+    }
+}

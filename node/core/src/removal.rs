@@ -1,0 +1,147 @@
+//! Removes directories of pods and volumes without ever entering what is mounted in them: what is still there keeps its data.
+//!
+//! Upstream: `pkg/util/removeall`.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::fs::{
+    AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat, openat2, renameat, unlinkat,
+};
+use rustix::io::Errno;
+
+/// How deep it goes. Each level takes open files and stack space, and pods may go as deep as they like.
+const MAX_DEPTH: usize = 100;
+
+/// Removes a directory and all that is in it; a missing one is fine. Stops with an error at the first mount: the kernel refuses to open
+/// a directory behind one, and to unlink what is mounted on.
+pub fn remove_tree(path: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let parent = match openat(CWD, parent, flags, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(()),
+        parent => parent?,
+    };
+    let name = std::ffi::CString::new(name.as_bytes())?;
+    remove_at(parent.as_fd(), &name, None, 0)
+}
+
+/// `top` is the directory at depth 0, to which everything comes that is nested too deep.
+fn remove_at(
+    parent: BorrowedFd<'_>,
+    name: &CStr,
+    top: Option<BorrowedFd<'_>>,
+    depth: usize,
+) -> io::Result<()> {
+    match unlinkat(parent, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => return Ok(()),
+        Err(Errno::ISDIR | Errno::PERM) => {}
+        Err(error) => return Err(explain(name, error)),
+    }
+    if let Some(top) = top.filter(|_| depth > MAX_DEPTH) {
+        return bring_up(parent, name, top);
+    }
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let stay = ResolveFlags::NO_XDEV | ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let directory = openat2(parent, name, flags, Mode::empty(), stay);
+    let directory = directory.map_err(|error| explain(name, error))?;
+    loop {
+        for entry in Dir::read_from(&directory)? {
+            let (entry, here) = (entry?, directory.as_fd());
+            if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
+                remove_at(here, entry.file_name(), top.or(Some(here)), depth + 1)?;
+            }
+        }
+        match unlinkat(parent, name, AtFlags::REMOVEDIR) {
+            // Something has come up meanwhile.
+            Err(Errno::NOTEMPTY) if depth == 0 => {}
+            done => return done.map_err(|error| explain(name, error)),
+        }
+    }
+}
+
+/// Moves a directory to the top, under a name that nothing has there.
+fn bring_up(parent: BorrowedFd<'_>, name: &CStr, top: BorrowedFd<'_>) -> io::Result<()> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let new_name = format!(".deep-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+    renameat(parent, name, top, &new_name).map_err(|error| explain(name, error))
+}
+
+fn explain(name: &CStr, error: Errno) -> io::Error {
+    let name = name.to_string_lossy();
+    match error {
+        Errno::XDEV | Errno::BUSY => io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            format!("something is still mounted at {name}"),
+        ),
+        error => io::Error::new(io::Error::from(error).kind(), format!("{name}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+    use super::*;
+
+    #[test]
+    fn trees_go_and_links_are_not_followed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [tree, other] = ["tree", "other"].map(|name| directory.path().join(name));
+        std::fs::create_dir_all(tree.join("a/b/c")).expect("made");
+        std::fs::create_dir(&other).expect("made");
+        std::fs::write(other.join("file"), "data").expect("written");
+        std::fs::write(tree.join("a/file"), "data").expect("written");
+        std::os::unix::fs::symlink(&other, tree.join("a/link")).expect("linked");
+        remove_tree(&tree).expect("removed");
+        remove_tree(&tree).expect("nothing to do");
+        assert!(!tree.exists() && other.join("file").exists());
+        remove_tree(&tree.join("deep/below")).expect("nothing to do");
+    }
+
+    #[test]
+    fn depth_does_not_matter() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let tree = directory.path().join("tree");
+        std::fs::create_dir_all(tree.join("d/".repeat(5 * MAX_DEPTH / 2))).expect("made");
+        remove_tree(&tree).expect("removed");
+        assert!(!tree.exists());
+    }
+
+    #[test]
+    fn what_is_mounted_keeps_its_data() {
+        if !nix::unistd::geteuid().is_root() {
+            skip::because("it must run as root");
+            return;
+        }
+        let directory = tempfile::tempdir().expect("a directory");
+        let [tree, data] = ["tree", "data"].map(|name| directory.path().join(name));
+        let none: Option<&str> = None;
+        for (at, is_file) in [("volume/mount", false), ("device", true)] {
+            let point = tree.join(at);
+            std::fs::create_dir_all(&data).expect("made");
+            std::fs::write(data.join("file"), "data").expect("written");
+            std::fs::create_dir_all(point.parent().expect("a parent")).expect("made");
+            let from = if is_file {
+                std::fs::write(&point, "").expect("written");
+                data.join("file")
+            } else {
+                std::fs::create_dir(&point).expect("made");
+                data.clone()
+            };
+            mount(Some(&from), &point, none, MsFlags::MS_BIND, none).expect("mounted");
+            let refused = remove_tree(&tree).expect_err("something is mounted");
+            assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy, "{refused}");
+            assert!(data.join("file").exists());
+            umount2(&point, MntFlags::MNT_DETACH).expect("unmounted");
+            remove_tree(&tree).expect("removed");
+            assert!(!tree.exists() && data.join("file").exists());
+        }
+    }
+}

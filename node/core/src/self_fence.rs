@@ -1,0 +1,155 @@
+//! Ends this node's pods before the cluster starts others in their place, when no master can be reached.
+//!
+//! The cluster counts from the last renewal of the node's Lease: it waits for the grace period of nodes, then for as long as the
+//! pod tolerates an unreachable node, then deletes the pod and makes another. This side counts from when the last successful
+//! renewal was asked for, which is earlier, and does not wait for the grace period: its pods have ended by then. Pods that
+//! tolerate an unreachable node without end, as those of DaemonSets, go on. It must not know how pods are ended.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corev1_helpers::toleration_seconds;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::jiff;
+use parking_lot::Mutex;
+
+/// On Nodes whose agents do this: the pods of such a node may be replaced when it is unreachable.
+pub const ANNOTATION: &str = "xebec.io/self-fence";
+/// Why a pod was ended.
+pub const REASON: &str = "NodeUnreachable";
+/// No pod ends sooner than this: a Lease holds as long, and a short pause of the masters is no reason.
+const MIN_FENCE_DELAY: Duration = Duration::from_secs(40);
+/// A Node that is not marked unreachable may be so a moment later, without the grace period that follows a renewal.
+const MARGIN: Duration = Duration::from_secs(20);
+
+const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+
+/// When the masters were last known to know that this node lives.
+#[derive(Clone)]
+pub struct Contact(Arc<Mutex<Instant>>);
+
+impl Contact {
+    /// Counts from now on.
+    pub fn new() -> Contact {
+        Contact(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    /// A renewal that was asked for at `requested_at` has succeeded.
+    pub fn made(&self, requested_at: Instant) {
+        *self.0.lock() = requested_at;
+    }
+
+    /// The Lease is refused, but the Node could be read at `requested_at`. Until the cluster marks it unreachable, nobody takes its pods.
+    pub fn read_node(&self, node: &Node, requested_at: Instant) {
+        let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
+        let mut conditions = node.status.iter().flat_map(|s| &s.conditions).flatten();
+        let is_lost = taints.any(|taint| taint.key == UNREACHABLE)
+            || conditions.any(|c| c.type_ == "Ready" && c.status == "Unknown");
+        if let Some(at) = requested_at.checked_sub(MARGIN).filter(|_| !is_lost) {
+            let mut last = self.0.lock();
+            *last = at.max(*last);
+        }
+    }
+
+    /// When the pod must end unless there is contact before; none if it may run on. Wall-clock time, counted by a clock that
+    /// never jumps.
+    pub fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<Timestamp> {
+        let silent = self.0.lock().elapsed();
+        let stays = tolerates_for(pod)?.max(MIN_FENCE_DELAY);
+        let left = stays.checked_sub(silent).unwrap_or_default();
+        now.checked_add(left).ok()
+    }
+}
+
+/// How long the pod tolerates that its node is unreachable; none if without end.
+fn tolerates_for(pod: &Pod) -> Option<Duration> {
+    let unreachable = Taint {
+        key: UNREACHABLE.into(),
+        effect: "NoExecute".into(),
+        ..Default::default()
+    };
+    let seconds = toleration_seconds(pod, &unreachable)?;
+    Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(tolerations: &Value) -> Pod {
+        let pod = json!({"spec": {"containers": [], "tolerations": tolerations}});
+        serde_json::from_value(pod).expect("a pod")
+    }
+
+    fn check(tolerations: &Value, seconds: Option<u64>) {
+        let found = tolerates_for(&pod(tolerations));
+        assert_eq!(found, seconds.map(Duration::from_secs), "{tolerations}");
+    }
+
+    #[test]
+    fn pods_tolerate_as_the_cluster_counts() {
+        let usual = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+        let forever = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute"});
+        check(&json!([]), Some(0));
+        check(&json!([usual]), Some(300));
+        check(&json!([forever]), None);
+        check(&json!([forever, usual]), Some(300));
+        check(&json!([{"operator": "Exists"}]), None);
+        check(&json!([{"key": UNREACHABLE}]), None);
+        check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));
+        check(
+            &json!([{"operator": "Exists", "effect": "NoSchedule"}]),
+            Some(0),
+        );
+        check(
+            &json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]),
+            Some(0),
+        );
+    }
+
+    #[test]
+    fn a_refused_lease_ends_pods_only_once_the_cluster_has_given_the_node_up() {
+        let check = |node: Value, expected: i64| {
+            let (contact, now) = (Contact::new(), Timestamp::UNIX_EPOCH);
+            contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
+            contact.read_node(
+                &serde_json::from_value(node).expect("a node"),
+                Instant::now(),
+            );
+            let end = contact.end_of(&pod(&json!([])), now).expect("an end");
+            assert_eq!((end.as_second() + 9) / 10 * 10, expected);
+        };
+        let ready = |status| json!({"conditions": [{"type": "Ready", "status": status}]});
+        check(json!({"metadata": {}, "status": ready("True")}), 20);
+        check(json!({"metadata": {}, "status": ready("Unknown")}), 0);
+        let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute"}]);
+        check(json!({"metadata": {}, "spec": {"taints": taints}}), 0);
+    }
+
+    #[test]
+    fn contact_puts_the_end_off() {
+        let contact = Contact::new();
+        let silent = |seconds| {
+            let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));
+            contact.made(requested_at.expect("the machine has run for longer"));
+        };
+        let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
+        let left = |pod: &Pod| {
+            let end = contact.end_of(pod, now).expect("an end");
+            end.duration_since(now).as_secs()
+        };
+        let five = json!([{"operator": "Exists", "tolerationSeconds": 300}]);
+        silent(100);
+        // Counting goes on while the test runs: a little less than the whole second.
+        assert_eq!(left(&pod(&five)), 199);
+        assert_eq!(left(&pod(&json!([]))), 0);
+        silent(0);
+        assert_eq!(left(&pod(&five)), 299);
+        assert_eq!(left(&pod(&json!([]))), 39, "never at once");
+        let forever = pod(&json!([{"operator": "Exists"}]));
+        assert_eq!(contact.end_of(&forever, now), None);
+    }
+}

@@ -1,0 +1,90 @@
+//! The state of a graceful node shutdown, which the process shares with each run of the agent.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+/// Whether the machine is shutting down, and how far the node has come. It outlasts the runs of the agent.
+#[derive(Debug, Clone, Default)]
+pub struct Shutdown {
+    requested: watch::Sender<bool>,
+    /// The service itself is being stopped: logind cannot cancel that.
+    is_final: Arc<AtomicBool>,
+    /// How long stopping the pods may take. None once they have stopped, and while nothing would stop them.
+    pub pending: watch::Sender<Option<Duration>>,
+    /// On a master, the masters that are alive.
+    masters: Option<watch::Receiver<BTreeMap<String, SocketAddr>>>,
+}
+
+impl Shutdown {
+    /// For the node of a master.
+    pub fn on_master(living: watch::Receiver<BTreeMap<String, SocketAddr>>) -> Self {
+        Self {
+            masters: Some(living),
+            ..Self::default()
+        }
+    }
+
+    /// How long [`Self::stop_pods`] takes at most; none if it has nothing to do.
+    pub fn timeout(&self) -> Option<Duration> {
+        *self.pending.borrow()
+    }
+
+    /// Stops the pods because the machine shuts down, or waits for a stop that has begun.
+    pub async fn stop_pods(&self) {
+        self.is_final.store(true, Ordering::Relaxed);
+        self.set(true);
+        self.pods_stopped().await;
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        *self.requested.borrow()
+    }
+
+    /// Changes with [`Self::is_shutting_down`].
+    pub fn subscribe(&self) -> watch::Receiver<bool> {
+        self.requested.subscribe()
+    }
+
+    pub fn set(&self, shutting_down: bool) {
+        let new = shutting_down || self.is_final.load(Ordering::Relaxed);
+        self.requested
+            .send_if_modified(|old| std::mem::replace(old, new) != new);
+    }
+
+    pub async fn becomes(&self, shutting_down: bool) {
+        // The sender lives in `self`.
+        let _ = self.subscribe().wait_for(|now| *now == shutting_down).await;
+    }
+
+    pub async fn pods_stopped(&self) {
+        let _ = self.pending.subscribe().wait_for(Option::is_none).await;
+    }
+
+    /// Whether the controllers go down with this machine, so that nobody would replace its pods.
+    pub fn is_last_master(&self) -> bool {
+        let masters = self.masters.as_ref();
+        masters.is_some_and(|living| living.borrow().len() <= 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_stop_of_the_service_cannot_be_cancelled() {
+        let shutdown = Shutdown::default();
+        shutdown.set(true);
+        shutdown.set(false);
+        assert!(!shutdown.is_shutting_down());
+        // No agent runs, so there is nothing to wait for.
+        shutdown.stop_pods().await;
+        shutdown.set(false);
+        assert!(shutdown.is_shutting_down());
+    }
+}

@@ -1,0 +1,250 @@
+//! Accessors of a pod's spec that several modules share. Pure.
+
+pub mod ephemeral;
+
+use std::borrow::Cow;
+
+pub use corev1_helpers::is_sidecar;
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::core::v1::Pod;
+use sha2::{Digest, Sha256};
+
+/// The least priority of pods that the cluster itself needs.
+pub const SYSTEM_PRIORITY: i32 = 2_000_000_000;
+/// Before there was a field: this and the container's name.
+const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// Where a pod comes from: `file` for a static pod.
+pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
+/// On a mirror pod: the uid of its static pod.
+pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// A pod's name as messages show it: `name_namespace(uid)`.
+pub fn format_pod(pod: &Pod) -> String {
+    format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
+}
+
+pub fn name(pod: &Pod) -> &str {
+    pod.metadata.name.as_deref().unwrap_or_default()
+}
+
+pub fn namespace(pod: &Pod) -> &str {
+    pod.metadata.namespace.as_deref().unwrap_or_default()
+}
+
+pub fn uid(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+/// What stays when a static pod is replaced, and what it shares with its mirror pod.
+pub fn full_name(pod: &Pod) -> String {
+    format!("{}/{}", namespace(pod), name(pod))
+}
+
+pub fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+    Some(pod.metadata.annotations.as_ref()?.get(key)?.as_str())
+}
+
+/// Whether the pod comes from a file. Anybody can annotate a pod of the API, but that one has a resourceVersion.
+pub fn is_static(pod: &Pod) -> bool {
+    pod.metadata.resource_version.is_none() && annotation(pod, CONFIG_SOURCE) == Some("file")
+}
+
+pub fn is_mirror(pod: &Pod) -> bool {
+    annotation(pod, CONFIG_MIRROR).is_some()
+}
+
+pub fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
+    annotation(mirror, CONFIG_MIRROR) == Some(uid(pod))
+}
+
+pub fn containers(pod: &Pod) -> &[core::Container] {
+    pod.spec
+        .as_ref()
+        .map(|s| s.containers.as_slice())
+        .unwrap_or_default()
+}
+
+pub fn init_containers(pod: &Pod) -> &[core::Container] {
+    pod.spec
+        .as_ref()
+        .and_then(|s| s.init_containers.as_deref())
+        .unwrap_or_default()
+}
+
+/// Init containers, then ordinary ones.
+pub fn all_containers(pod: &Pod) -> impl Iterator<Item = &core::Container> {
+    init_containers(pod).iter().chain(containers(pod))
+}
+
+/// The init or ordinary container of that name: those that can have probes and hooks.
+pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a core::Container> {
+    all_containers(pod).find(|c| c.name == name)
+}
+
+/// The container of that name, whether it was there from the beginning or came to a running pod.
+pub fn any_container<'a>(pod: &'a Pod, name: &str) -> Option<Cow<'a, core::Container>> {
+    let first = container(pod, name).map(Cow::Borrowed);
+    first.or_else(|| ephemeral::container(pod, name).map(Cow::Owned))
+}
+
+/// All containers: those of the beginning, then those that came to a running pod.
+pub fn every_container(pod: &Pod) -> impl Iterator<Item = Cow<'_, core::Container>> {
+    let later = ephemeral::containers(pod).into_iter().map(Cow::Owned);
+    all_containers(pod).map(Cow::Borrowed).chain(later)
+}
+
+pub fn volumes(pod: &Pod) -> &[core::Volume] {
+    pod.spec
+        .as_ref()
+        .and_then(|s| s.volumes.as_deref())
+        .unwrap_or_default()
+}
+
+pub fn restart_policy(pod: &Pod) -> &str {
+    pod.spec
+        .as_ref()
+        .and_then(|s| s.restart_policy.as_deref())
+        .unwrap_or("Always")
+}
+
+pub fn host_network(pod: &Pod) -> bool {
+    pod.spec
+        .as_ref()
+        .and_then(|s| s.host_network)
+        .unwrap_or(false)
+}
+
+/// What the pod says of the security of all its containers.
+pub fn security_context(pod: &Pod) -> Option<&core::PodSecurityContext> {
+    pod.spec.as_ref().and_then(|s| s.security_context.as_ref())
+}
+
+/// The AppArmor profile of a container: its own, that of the older annotation, or the pod's.
+pub fn app_armor_profile(pod: &Pod, container: &core::Container) -> Option<core::AppArmorProfile> {
+    let own = container.security_context.as_ref();
+    let own = own.and_then(|c| c.app_armor_profile.clone());
+    let annotated = || {
+        let key = format!("{APP_ARMOR_ANNOTATION}{}", container.name);
+        let (type_, name) = match pod.metadata.annotations.as_ref()?.get(&key)?.as_str() {
+            "runtime/default" => ("RuntimeDefault", None),
+            "unconfined" => ("Unconfined", None),
+            other => (
+                "Localhost",
+                Some(other.strip_prefix("localhost/")?.to_string()),
+            ),
+        };
+        Some(core::AppArmorProfile {
+            type_: type_.into(),
+            localhost_profile: name,
+        })
+    };
+    let of_pod = || security_context(pod)?.app_armor_profile.clone();
+    own.or_else(annotated).or_else(of_pod)
+}
+
+/// Whether the cluster or its nodes need the pod themselves.
+pub fn is_critical(pod: &Pod) -> bool {
+    let priority = pod.spec.as_ref().and_then(|s| s.priority);
+    is_static(pod) || priority.is_some_and(|p| p >= SYSTEM_PRIORITY)
+}
+
+/// Whether the pod's users shall not be the node's.
+pub fn uses_user_namespace(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|s| s.host_users) == Some(false)
+}
+
+/// The action of the container's first restart rule (KEP-5307) that matches `exit_code`.
+pub fn restart_rule(container: &core::Container, exit_code: i32) -> Option<&str> {
+    let mut rules = container.restart_policy_rules.iter().flatten();
+    rules.find_map(|rule| {
+        let codes = rule.exit_codes.as_ref()?;
+        let listed = codes.values.iter().flatten().any(|v| *v == exit_code);
+        (listed != (codes.operator == "NotIn")).then_some(rule.action.as_str())
+    })
+}
+
+/// Whether a rule, the container's policy or the pod's starts it again after `exit_code`.
+pub fn restarts_after(pod: &Pod, container: &core::Container, exit_code: i32) -> bool {
+    let policy = container.restart_policy.as_deref();
+    restart_rule(container, exit_code).is_some()
+        || match policy.unwrap_or(restart_policy(pod)) {
+            "Never" => false,
+            "OnFailure" => exit_code != 0,
+            _ => true,
+        }
+}
+
+/// Whether a container that is killed for a failed probe starts again. Its exit code does not matter.
+pub fn restarts_when_unhealthy(pod: &Pod, container: &core::Container) -> bool {
+    let policy = container.restart_policy.as_deref();
+    policy.unwrap_or(restart_policy(pod)) != "Never"
+}
+
+/// The grace period that the pod was deleted with or asks for, in seconds.
+pub fn grace_period_seconds(pod: &Pod) -> i64 {
+    pod.metadata
+        .deletion_grace_period_seconds
+        .or_else(|| {
+            pod.spec
+                .as_ref()
+                .and_then(|s| s.termination_grace_period_seconds)
+        })
+        .unwrap_or(30)
+        .max(0)
+}
+
+/// Whether the pod is over: the API says Succeeded or Failed.
+pub fn is_terminal_phase(phase: Option<&str>) -> bool {
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Whether the pod's status has a final phase.
+pub fn has_ended(pod: &Pod) -> bool {
+    is_terminal_phase(pod.status.as_ref().and_then(|s| s.phase.as_deref()))
+}
+
+/// A hash over those fields of a container whose change restarts it: name and image, the only ones that may change in place.
+pub fn hash(container: &core::Container) -> String {
+    let mut sha = Sha256::new();
+    sha.update(container.name.as_bytes());
+    sha.update([0]);
+    sha.update(container.image.as_deref().unwrap_or_default().as_bytes());
+    hex::encode(&sha.finalize()[..4])
+}
+
+/// The name of the claim behind a volume of a pod, if there is one.
+pub fn claim_name(pod: &Pod, volume: &core::Volume) -> Option<String> {
+    let named = volume.persistent_volume_claim.as_ref();
+    let made = volume.ephemeral.as_ref();
+    named
+        .map(|source| source.claim_name.clone())
+        .or_else(|| made.map(|_| format!("{}-{}", name(pod), volume.name)))
+}
+
+/// The user that the container's spec or the pod's names.
+pub fn run_as_user(pod: &Pod, container: &core::Container) -> Option<i64> {
+    let own = container
+        .security_context
+        .as_ref()
+        .and_then(|c| c.run_as_user);
+    own.or_else(|| security_context(pod)?.run_as_user)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_rules_come_before_policies() {
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"restartPolicy": "Never", "containers": [
+            {"name": "a", "restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]},
+            {"name": "b", "restartPolicy": "OnFailure"}]}}))
+        .expect("a pod");
+        let check = |i: usize, code| restarts_after(&pod, &containers(&pod)[i], code);
+        assert_eq!(
+            [check(0, 42), check(0, 1), check(1, 1), check(1, 0)],
+            [true, false, true, false]
+        );
+    }
+}

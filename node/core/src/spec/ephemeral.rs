@@ -1,0 +1,79 @@
+//! A pod's ephemeral containers in the terms of all others. Pure.
+
+use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
+
+fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
+    pod.spec
+        .as_ref()
+        .and_then(|s| s.ephemeral_containers.as_deref())
+        .unwrap_or_default()
+}
+
+/// The pod's ephemeral containers in the terms of all others.
+pub fn containers(pod: &Pod) -> Vec<Container> {
+    ephemeral_containers(pod).iter().map(as_container).collect()
+}
+
+/// The ephemeral container of that name in the terms of all others.
+pub(super) fn container(pod: &Pod, name: &str) -> Option<Container> {
+    let found = ephemeral_containers(pod).iter().find(|c| c.name == name);
+    found.map(as_container)
+}
+
+/// Whose processes an ephemeral container shall see.
+pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    let found = ephemeral_containers(pod).iter().find(|c| c.name == name)?;
+    let target = found.target_container_name.as_deref();
+    target.filter(|t| !t.is_empty())
+}
+
+/// Every field but the target; those that the API refuses here (ports, probes, hooks, resources) are none.
+fn as_container(container_spec: &EphemeralContainer) -> Container {
+    let own = container_spec.clone();
+    Container {
+        args: own.args,
+        command: own.command,
+        env: own.env,
+        env_from: own.env_from,
+        image: own.image,
+        image_pull_policy: own.image_pull_policy,
+        name: own.name,
+        security_context: own.security_context,
+        stdin: own.stdin,
+        stdin_once: own.stdin_once,
+        termination_message_path: own.termination_message_path,
+        termination_message_policy: own.termination_message_policy,
+        tty: own.tty,
+        volume_devices: own.volume_devices,
+        volume_mounts: own.volume_mounts,
+        working_dir: own.working_dir,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// A field that a later API adds to ephemeral containers must not be forgotten.
+    #[test]
+    fn nothing_is_lost_on_the_way() {
+        let container_spec = json!({"name": "e", "args": ["a"], "command": ["c"], "image": "i", "imagePullPolicy": "Never",
+            "env": [{"name": "A", "value": "1"}], "envFrom": [{"prefix": "p"}], "securityContext": {"privileged": true},
+            "stdin": true, "stdinOnce": true, "terminationMessagePath": "/m", "terminationMessagePolicy": "File", "tty": true,
+            "volumeDevices": [{"name": "d", "devicePath": "/d"}], "volumeMounts": [{"name": "v", "mountPath": "/v"}],
+            "workingDir": "/w"});
+        let mut with_target = container_spec.clone();
+        with_target["targetContainerName"] = "a".into();
+        let pod: Pod = serde_json::from_value(
+            json!({"spec": {"containers": [{"name": "a"}], "ephemeralContainers": [with_target]}}),
+        )
+        .expect("a pod");
+        assert_eq!(target(&pod, "e"), Some("a"));
+        assert_eq!(
+            serde_json::to_value(&containers(&pod)[0]).expect("json"),
+            container_spec
+        );
+    }
+}

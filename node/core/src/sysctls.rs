@@ -1,0 +1,214 @@
+//! The sysctls that pods may set: those that concern no other pod, and what `--allowed-unsafe-sysctls` adds. Pure.
+//!
+//! Upstream: `pkg/kubelet/sysctl`.
+
+use std::fmt::{Display, Formatter};
+use std::str::FromStr;
+
+/// The longest name of a setting, in bytes.
+const MAX_NAME_LENGTH: usize = 253;
+const PATTERN_REGEX: &str =
+    r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
+
+/// Settings that concern their pod alone, each with the kernel from which on that is so.
+const SAFE: [(&str, (u32, u32)); 12] = [
+    ("kernel.shm_rmid_forced", (0, 0)),
+    ("net.ipv4.ip_local_port_range", (0, 0)),
+    ("net.ipv4.tcp_syncookies", (0, 0)),
+    ("net.ipv4.ping_group_range", (0, 0)),
+    ("net.ipv4.ip_unprivileged_port_start", (0, 0)),
+    ("net.ipv4.ip_local_reserved_ports", (3, 16)),
+    ("net.ipv4.tcp_keepalive_time", (4, 5)),
+    ("net.ipv4.tcp_fin_timeout", (4, 6)),
+    ("net.ipv4.tcp_keepalive_intvl", (4, 5)),
+    ("net.ipv4.tcp_keepalive_probes", (4, 5)),
+    ("net.ipv4.tcp_rmem", (4, 15)),
+    ("net.ipv4.tcp_wmem", (4, 15)),
+];
+
+/// What keeps a setting of one pod from the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Namespace {
+    Ipc,
+    Net,
+}
+
+impl Display for Namespace {
+    fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Namespace::Ipc => "IPC",
+            Namespace::Net => "Net",
+        })
+    }
+}
+
+fn namespace(name: &str) -> Option<Namespace> {
+    match name {
+        "kernel.sem"
+        | "kernel.shmall"
+        | "kernel.shmmax"
+        | "kernel.shmmni"
+        | "kernel.shm"
+        | "kernel.shm_rmid_forced"
+        | "kernel.msgmax"
+        | "kernel.msgmnb"
+        | "kernel.msgmni"
+        | "kernel.msg" => Some(Namespace::Ipc),
+        name if name.starts_with("fs.mqueue.") => Some(Namespace::Ipc),
+        name if name.starts_with("net.") => Some(Namespace::Net),
+        _ => None,
+    }
+}
+
+/// A name with points between its parts, also if it was written as a path (`net/ipv4/conf/eno2.100/rp_filter`).
+pub fn normal_name(name: &str) -> String {
+    match name.find(['.', '/']) {
+        Some(first) if name[first..].starts_with('/') => {
+            let swap = |c| match c {
+                '.' => '/',
+                '/' => '.',
+                c => c,
+            };
+            name.chars().map(swap).collect()
+        }
+        _ => name.to_string(),
+    }
+}
+
+/// A name, or the beginning of names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Pattern {
+    text: String,
+    is_prefix: bool,
+    namespace: Namespace,
+}
+
+impl Pattern {
+    fn covers(&self, name: &str) -> bool {
+        if self.is_prefix {
+            name.starts_with(&self.text)
+        } else {
+            name == self.text
+        }
+    }
+}
+
+/// An invalid entry of `--allowed-unsafe-sysctls`, in the kubelet's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SysctlPatternError {
+    #[error(
+        "sysctl \"{0}\" must have at most {MAX_NAME_LENGTH} characters and match regex {PATTERN_REGEX}"
+    )]
+    Malformed(String),
+    #[error("the sysctls \"{0}\" are not known to be namespaced")]
+    NotNamespaced(String),
+}
+
+/// Why a pod may not set a sysctl, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub enum ForbiddenSysctl {
+    #[error("\"{0}\" not allowlisted")]
+    NotAllowlisted(String),
+    #[error("\"{name}\" not allowed with host {namespace} enabled")]
+    HostNamespace { name: String, namespace: Namespace },
+}
+
+impl FromStr for Pattern {
+    type Err = SysctlPatternError;
+
+    fn from_str(input: &str) -> Result<Pattern, SysctlPatternError> {
+        if input.len() > MAX_NAME_LENGTH || !is_well_formed(input) {
+            return Err(SysctlPatternError::Malformed(input.into()));
+        }
+        let name = normal_name(input);
+        let (text, is_prefix) = match name.split_once('*') {
+            Some((before, _)) => (before.to_string(), true),
+            None => (name, false),
+        };
+        let unknown = || SysctlPatternError::NotNamespaced(text.clone());
+        let namespace = namespace(&text).ok_or_else(unknown)?;
+        Ok(Pattern {
+            text,
+            is_prefix,
+            namespace,
+        })
+    }
+}
+
+/// Small letters, digits, `-` and `_` between points or slashes; a `*` only as the last character.
+fn is_well_formed(pattern: &str) -> bool {
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let segment = |text: &str| {
+        text.starts_with(plain)
+            && text.ends_with(plain)
+            && text.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
+    };
+    let mut segments: Vec<&str> = pattern.split(['.', '/']).collect();
+    let last = segments.pop().unwrap_or_default();
+    let last_is_good = match last.strip_suffix('*') {
+        Some(rest) => {
+            rest.is_empty()
+                || rest.starts_with(plain)
+                    && rest.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
+        }
+        None => segment(last),
+    };
+    last_is_good && segments.into_iter().all(segment)
+}
+
+/// Settings that an administrator allows besides the safe ones: names and beginnings of names (`net.core.*`), separated by commas.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UnsafeSysctls(Vec<Pattern>);
+
+impl FromStr for UnsafeSysctls {
+    type Err = SysctlPatternError;
+
+    fn from_str(text: &str) -> Result<UnsafeSysctls, SysctlPatternError> {
+        let patterns = text.split(',').filter(|p| !p.is_empty());
+        patterns
+            .map(str::parse)
+            .collect::<Result<_, _>>()
+            .map(UnsafeSysctls)
+    }
+}
+
+/// All settings that pods of this node may ask for.
+#[derive(Debug, Clone, Default)]
+pub struct Allowlist(Vec<Pattern>);
+
+impl Allowlist {
+    /// What is safe on this kernel (`6.1.0-18-amd64`) and what was allowed besides.
+    pub fn new(kernel: &str, others: &UnsafeSysctls) -> Allowlist {
+        let mut numbers = kernel.split(|c: char| !c.is_ascii_digit());
+        let mut number = || numbers.next().and_then(|n| n.parse().ok()).unwrap_or(0);
+        let version = (number(), number());
+        let safe = SAFE.iter().filter(|(_, since)| version >= *since);
+        let safe = safe.filter_map(|(name, _)| name.parse().ok());
+        Allowlist(safe.chain(others.0.iter().cloned()).collect())
+    }
+
+    pub fn check(
+        &self,
+        name: &str,
+        host_network: bool,
+        host_ipc: bool,
+    ) -> Result<(), ForbiddenSysctl> {
+        let name = normal_name(name);
+        let exact = self.0.iter().find(|p| !p.is_prefix && p.covers(&name));
+        let pattern = exact.or_else(|| self.0.iter().find(|p| p.covers(&name)));
+        let Some(Pattern { namespace, .. }) = pattern else {
+            return Err(ForbiddenSysctl::NotAllowlisted(name));
+        };
+        let shared = match namespace {
+            Namespace::Ipc => host_ipc,
+            Namespace::Net => host_network,
+        };
+        if shared {
+            return Err(ForbiddenSysctl::HostNamespace {
+                name,
+                namespace: *namespace,
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! The long-running tasks of one run of the agent: each is supervised under a check of its name, and all end together.
+
+use std::convert::Infallible;
+
+use futures::FutureExt;
+use health::Health;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::error::AgentError;
+
+const FIX: &str = "it is restarted; if it keeps failing, report the agent's log as a bug";
+
+/// Why a run ends: an error, or the wish to start again.
+pub type Outcome = Result<(), AgentError>;
+
+#[derive(Clone)]
+pub struct Tasks {
+    pub tracker: TaskTracker,
+    pub stop: CancellationToken,
+    health: Health,
+    outcome: mpsc::Sender<Outcome>,
+}
+
+impl Tasks {
+    /// An empty set, and the receiver of [`Self::end`].
+    pub fn new(health: Health, stop: CancellationToken) -> (Self, mpsc::Receiver<Outcome>) {
+        let (outcome, ended) = mpsc::channel(1);
+        let tasks = Self {
+            tracker: TaskTracker::new(),
+            stop,
+            health,
+            outcome,
+        };
+        (tasks, ended)
+    }
+
+    /// Runs `start` with a clone of `state`, and restarts it whenever it ends or panics. It is dropped at shutdown.
+    pub fn keep_running<S, F>(
+        &self,
+        name: &'static str,
+        state: S,
+        start: impl Fn(S) -> F + Send + 'static,
+    ) where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (check, stop) = (self.health.check(name, FIX), self.stop.clone());
+        // Boxed, so that the supervisor is compiled once.
+        let start: Box<dyn FnMut() -> _ + Send> = Box::new(move || start(state.clone()).boxed());
+        self.tracker.spawn(check.keep_running(stop, start));
+    }
+
+    /// As [`Self::keep_running`], for a task that gets the cancellation token and shuts down gracefully.
+    pub fn supervise<S, F>(
+        &self,
+        name: &'static str,
+        state: S,
+        start: impl Fn(S, CancellationToken) -> F + Send + 'static,
+    ) where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (check, stop) = (self.health.check(name, FIX), self.stop.clone());
+        let start = move || start(state.clone(), stop.clone()).map(Ok::<(), Infallible>);
+        self.tracker
+            .spawn(check.supervise(self.stop.clone(), start));
+    }
+
+    /// Ends this run of the agent; the first reason counts. Never returns, so that the caller is not restarted meanwhile.
+    pub async fn end(&self, outcome: Outcome) {
+        let _ = self.outcome.try_send(outcome);
+        std::future::pending().await
+    }
+}

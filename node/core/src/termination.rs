@@ -1,0 +1,137 @@
+//! Why the node itself ends a pod for good, and the record that lets the decision outlast the agent until the API has heard of it.
+//!
+//! Upstream: `KillPodOptions` in `pkg/kubelet/pod_workers.go`. The kubelet keeps no record.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The reason of pods whose containers and logs are removed with them, to free the disk.
+const EVICTED: &str = "Evicted";
+
+/// What leaves a pod Failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Termination {
+    /// `status.reason`. With `Evicted`, the pod's containers and logs are removed too.
+    pub reason: String,
+    /// `status.message`.
+    pub message: String,
+    /// Shortens the pod's own grace period, and never extends it.
+    pub grace_period: Option<Duration>,
+    pub disruption: Option<Disruption>,
+}
+
+/// The condition `DisruptionTarget`, which appears together with the final phase.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disruption {
+    pub reason: String,
+    pub message: String,
+}
+
+impl Termination {
+    /// With the pod's own grace period, and no disruption.
+    pub fn new(reason: &str, message: &str) -> Termination {
+        Termination {
+            reason: reason.into(),
+            message: message.into(),
+            grace_period: None,
+            disruption: None,
+        }
+    }
+
+    /// The first reason stays; a later one can only shorten the grace period.
+    pub fn followed_by(&self, later: &Termination) -> Termination {
+        Termination {
+            grace_period: self
+                .grace_period
+                .into_iter()
+                .chain(later.grace_period)
+                .min(),
+            ..self.clone()
+        }
+    }
+
+    pub fn is_eviction(&self) -> bool {
+        self.reason == EVICTED
+    }
+}
+
+/// A file for each pod that was ended and that the API does not show as ended. The pod's own directory goes with its volumes.
+#[derive(Clone)]
+pub struct Records(PathBuf);
+
+impl Records {
+    pub fn new(data_dir: &Path) -> Records {
+        Records(data_dir.join("terminations"))
+    }
+
+    pub fn read(&self, uid: &str) -> Option<Termination> {
+        serde_json::from_slice(&std::fs::read(self.0.join(uid)).ok()?).ok()
+    }
+
+    /// A failure does not hold the termination up: a full disk may be its reason.
+    pub async fn write(&self, uid: &str, termination: &Termination) -> bool {
+        let (directory, path) = (self.0.clone(), self.0.join(uid));
+        let text = serde_json::to_vec(termination);
+        let write = move || -> io::Result<()> {
+            std::fs::create_dir_all(directory)?;
+            Ok(atomic_file::write(&path, text?, 0o644)?)
+        };
+        let written = tokio::task::spawn_blocking(write).await;
+        let written = written.unwrap_or_else(|error| Err(error.into()));
+        if let Err(error) = &written {
+            tracing::info!(%error, "failed to record why the pod ends");
+        }
+        written.is_ok()
+    }
+
+    pub fn remove(&self, uid: &str) {
+        let _ = std::fs::remove_file(self.0.join(uid));
+    }
+
+    /// Removes the records of all pods but these.
+    pub fn retain(&self, uids: &HashSet<String>) {
+        for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !uids.contains(name.trim_end_matches(atomic_file::DRAFT)) {
+                self.remove(&name);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn within(seconds: u64, reason: &str) -> Termination {
+        Termination {
+            grace_period: Some(Duration::from_secs(seconds)),
+            ..Termination::new(reason, "why")
+        }
+    }
+
+    #[test]
+    fn a_grace_period_only_gets_shorter() {
+        let first = Termination::new("first", "why");
+        let both = first.followed_by(&within(10, "second"));
+        assert_eq!(both, within(10, "first"));
+        assert_eq!(both.followed_by(&within(20, "third")), both);
+    }
+
+    #[tokio::test]
+    async fn a_record_outlasts_the_agent_and_not_its_pod() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for uid in ["a", "b"] {
+            let records = Records::new(directory.path());
+            assert!(records.write(uid, &within(1, EVICTED)).await);
+        }
+        let records = Records::new(directory.path());
+        records.retain(&HashSet::from(["a".to_string()]));
+        assert_eq!(records.read("a"), Some(within(1, EVICTED)));
+        assert_eq!(records.read("b"), None);
+    }
+}

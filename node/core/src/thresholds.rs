@@ -1,0 +1,329 @@
+//! Eviction signals, and the amounts that settings name for them: `--eviction-hard`, `--eviction-soft`, minimum reclaim. Pure.
+//!
+//! Source: <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>. The share of the disk is k3s's
+//! default and not the kubelet's (10 %, and 15 % for images): small disks have space for work below a tenth.
+//!
+//! Upstream: `pkg/kubelet/eviction/helpers.go`.
+
+use std::fmt::{self, Display, Formatter};
+use std::str::FromStr;
+
+use component_helpers::Quantity;
+
+/// What the eviction manager observes. In the order in which it reclaims: memory first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Signal {
+    Memory,
+    AllocatableMemory,
+    NodeFs,
+    ImageFs,
+    NodeFsInodes,
+    ImageFsInodes,
+    Pid,
+}
+
+/// What a node may run short of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    Memory,
+    Disk,
+    Inodes,
+    Processes,
+}
+
+/// How much there is, and how much of it is free.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Supply {
+    pub free: u64,
+    pub all: u64,
+}
+
+/// The kubelet's names, in the order of [`Signal`].
+const SIGNALS: [(Signal, &str, Resource); 7] = [
+    (Signal::Memory, "memory.available", Resource::Memory),
+    (
+        Signal::AllocatableMemory,
+        "allocatableMemory.available",
+        Resource::Memory,
+    ),
+    (Signal::NodeFs, "nodefs.available", Resource::Disk),
+    (Signal::ImageFs, "imagefs.available", Resource::Disk),
+    (Signal::NodeFsInodes, "nodefs.inodesFree", Resource::Inodes),
+    (
+        Signal::ImageFsInodes,
+        "imagefs.inodesFree",
+        Resource::Inodes,
+    ),
+    (Signal::Pid, "pid.available", Resource::Processes),
+];
+
+impl Signal {
+    pub fn name(self) -> &'static str {
+        SIGNALS[self as usize].1
+    }
+
+    pub fn resource(self) -> Resource {
+        SIGNALS[self as usize].2
+    }
+}
+
+impl FromStr for Signal {
+    type Err = ThresholdError;
+
+    fn from_str(text: &str) -> Result<Self, ThresholdError> {
+        let known = SIGNALS.iter().find(|(_, name, _)| *name == text);
+        known.map(|(signal, ..)| *signal).ok_or_else(|| {
+            let signal = text.into();
+            match text.starts_with("containerfs.") {
+                true => ThresholdError::ContainerFs { signal },
+                false => ThresholdError::UnsupportedSignal { signal },
+            }
+        })
+    }
+}
+
+impl Resource {
+    /// As messages and Events name it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Resource::Memory => "memory",
+            Resource::Disk => "ephemeral-storage",
+            Resource::Inodes => "inodes",
+            Resource::Processes => "pids",
+        }
+    }
+}
+
+/// A quantity, or a share of the capacity.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Amount {
+    Units(u64),
+    Percent(f64),
+}
+
+impl Amount {
+    pub fn of(self, all: u64) -> u64 {
+        match self {
+            Amount::Units(units) => units,
+            // A share of what a machine has; the last byte does not matter.
+            Amount::Percent(percent) => (all as f64 * percent / 100.0) as u64,
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let Some(percent) = text.strip_suffix('%') else {
+            let units = Quantity::parse(text).ok()?.value();
+            return u64::try_from(units).ok().map(Amount::Units);
+        };
+        let percent: f64 = percent.parse().ok()?;
+        (0.0..=100.0)
+            .contains(&percent)
+            .then_some(Amount::Percent(percent))
+    }
+}
+
+/// Thresholds, each `SIGNAL<QUANTITY` or `SIGNAL<PERCENT%`. The default has none.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Thresholds(Vec<(Signal, Amount)>);
+
+impl Thresholds {
+    /// The default of `--eviction-hard`.
+    pub const DEFAULT_HARD: &'static str = "memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%,\
+        imagefs.available<5%,imagefs.inodesFree<5%,pid.available<10%";
+
+    /// [`Self::DEFAULT_HARD`].
+    pub fn default_hard() -> Self {
+        Self::DEFAULT_HARD.parse().expect("the default is valid")
+    }
+
+    /// The signals that have a threshold.
+    pub fn signals(&self) -> impl Iterator<Item = Signal> {
+        self.active().map(|(signal, _)| signal)
+    }
+
+    /// As for the kubelet, `0%` and `100%` turn a signal off.
+    pub fn active(&self) -> impl Iterator<Item = (Signal, Amount)> {
+        let off = [Amount::Percent(0.0), Amount::Percent(100.0)];
+        let all = self.0.iter().copied();
+        all.filter(move |(_, amount)| !off.contains(amount))
+    }
+
+    /// The threshold of a signal whose capacity is `all`; 0 if it has none.
+    pub fn of(&self, signal: Signal, all: u64) -> u64 {
+        let found = self.active().find(|(named, _)| *named == signal);
+        found.map_or(0, |(_, amount)| amount.of(all))
+    }
+
+    /// How much must stay free of `all`, by the strictest signal of a resource.
+    pub fn least(&self, resource: Resource, all: u64) -> u64 {
+        let of_it = self.active().filter(|(s, _)| s.resource() == resource);
+        of_it.map(|(_, amount)| amount.of(all)).max().unwrap_or(0)
+    }
+}
+
+/// How far above its threshold a signal is brought once it was met: `SIGNAL=QUANTITY` or `SIGNAL=PERCENT%`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct MinimumReclaim(Vec<(Signal, Amount)>);
+
+impl MinimumReclaim {
+    pub fn of(&self, signal: Signal) -> Amount {
+        let found = self.0.iter().find(|(named, _)| *named == signal);
+        found.map_or(Amount::Units(0), |(_, amount)| *amount)
+    }
+}
+
+/// An invalid threshold or minimum reclaim.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ThresholdError {
+    #[error("invalid eviction threshold {0:?}, expected SIGNAL{1}QUANTITY or SIGNAL{1}PERCENT%")]
+    Syntax(String, char),
+    #[error("unsupported eviction signal {signal:?}: one of {}", SIGNALS.map(|(_, name, _)| name).join(", "))]
+    UnsupportedSignal { signal: String },
+    #[error(
+        "eviction signal {signal:?} cannot be set: containers are on the filesystem of images, so use imagefs"
+    )]
+    ContainerFs { signal: String },
+    #[error(
+        "eviction threshold {signal}: {value:?} is neither a positive quantity like 100Mi nor a percentage like 5%"
+    )]
+    Value { signal: &'static str, value: String },
+    #[error("duplicate eviction threshold for signal {0}")]
+    Duplicate(&'static str),
+}
+
+fn parse(
+    text: &str,
+    operator: char,
+    is_valid: fn(&Amount) -> bool,
+) -> Result<Vec<(Signal, Amount)>, ThresholdError> {
+    let mut all: Vec<(Signal, Amount)> = Vec::new();
+    for part in text.split(',').filter(|part| !part.trim().is_empty()) {
+        let (signal, value) = part
+            .split_once(operator)
+            .ok_or_else(|| ThresholdError::Syntax(part.into(), operator))?;
+        let (signal, value): (Signal, _) = (signal.trim().parse()?, value.trim());
+        let amount = Amount::parse(value).filter(is_valid);
+        let amount = amount.ok_or_else(|| ThresholdError::Value {
+            signal: signal.name(),
+            value: value.into(),
+        })?;
+        if all.iter().any(|(earlier, _)| *earlier == signal) {
+            return Err(ThresholdError::Duplicate(signal.name()));
+        }
+        all.push((signal, amount));
+    }
+    Ok(all)
+}
+
+fn write(all: &[(Signal, Amount)], operator: char, f: &mut Formatter<'_>) -> fmt::Result {
+    for (index, (signal, amount)) in all.iter().enumerate() {
+        let comma = if index == 0 { "" } else { "," };
+        write!(f, "{comma}{}{operator}", signal.name())?;
+        match amount {
+            Amount::Units(units) => f.write_str(&quantity(signal.resource(), *units))?,
+            Amount::Percent(percent) => write!(f, "{percent}%")?,
+        }
+    }
+    Ok(())
+}
+
+/// An amount as the API writes quantities: bytes with the largest binary suffix that fits exactly.
+pub fn quantity(resource: Resource, mut units: u64) -> String {
+    let mut suffix = "";
+    if matches!(resource, Resource::Memory | Resource::Disk) {
+        for next in ["Ki", "Mi", "Gi", "Ti"] {
+            if units == 0 || !units.is_multiple_of(1024) {
+                break;
+            }
+            (units, suffix) = (units / 1024, next);
+        }
+    }
+    format!("{units}{suffix}")
+}
+
+impl FromStr for Thresholds {
+    type Err = ThresholdError;
+
+    fn from_str(text: &str) -> Result<Self, ThresholdError> {
+        parse(text, '<', |amount| *amount != Amount::Units(0)).map(Self)
+    }
+}
+
+impl FromStr for MinimumReclaim {
+    type Err = ThresholdError;
+
+    fn from_str(text: &str) -> Result<Self, ThresholdError> {
+        parse(text, '=', |_| true).map(Self)
+    }
+}
+
+impl Display for Thresholds {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write(&self.0, '<', f)
+    }
+}
+
+impl Display for MinimumReclaim {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write(&self.0, '=', f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(text: &str) -> String {
+        text.parse::<Thresholds>().expect_err(text).to_string()
+    }
+
+    #[test]
+    fn the_strictest_threshold_of_a_resource_counts() {
+        let hard: Thresholds = "nodefs.available<10%, imagefs.available<1Gi"
+            .parse()
+            .expect("valid");
+        assert_eq!(hard.least(Resource::Disk, 100 << 30), 10 << 30);
+        assert_eq!(hard.least(Resource::Disk, 5 << 30), 1 << 30);
+        assert_eq!(hard.least(Resource::Memory, 1 << 30), 0);
+    }
+
+    #[test]
+    fn thresholds_can_be_turned_off() {
+        for text in ["", "nodefs.available<0%", "nodefs.available<100%"] {
+            let hard: Thresholds = text.parse().expect("valid");
+            assert_eq!(hard.least(Resource::Disk, 1 << 40), 0, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_is_named() {
+        assert!(refused("nodefs.available").contains("expected SIGNAL<QUANTITY"));
+        assert!(
+            refused("nodefs.free<5%").starts_with("unsupported eviction signal \"nodefs.free\"")
+        );
+        assert!(refused("containerfs.available<5%").ends_with("use imagefs"));
+        for amount in ["-5%", "101%", "0", "-1", "much", "NaN%", ""] {
+            assert!(
+                refused(&format!("memory.available<{amount}")).contains("neither"),
+                "{amount}"
+            );
+        }
+        assert_eq!(
+            refused("pid.available<5%,pid.available<6%"),
+            "duplicate eviction threshold for signal pid.available"
+        );
+    }
+
+    #[test]
+    fn what_is_read_is_printed_again() {
+        assert_eq!(
+            Thresholds::default_hard().to_string(),
+            Thresholds::DEFAULT_HARD
+        );
+        let text = "memory.available=0,nodefs.available=1536Mi,pid.available=1024";
+        assert_eq!(text.parse::<MinimumReclaim>().unwrap().to_string(), text);
+        for (signal, name, _) in SIGNALS {
+            assert_eq!((signal.name(), name.parse()), (name, Ok(signal)));
+        }
+    }
+}

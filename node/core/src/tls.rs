@@ -1,0 +1,126 @@
+//! rustls configurations from PEM: the agent's client side and its listener. Knows certificates and nothing else.
+
+use std::sync::Arc;
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tls_verify::{RequestClientCert, SkipVerify};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::config::{Identity, Pem};
+use crate::error::AgentError;
+
+fn invalid<E>(what: &'static str) -> impl FnOnce(E) -> AgentError
+where
+    E: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    move |source| AgentError::Identity {
+        what,
+        source: source.into(),
+    }
+}
+
+fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
+    let what = "certificate";
+    let text = pem.read().map_err(invalid(what))?;
+    let list = rustls_pemfile::certs(&mut text.as_slice())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(invalid(what))?;
+    if list.is_empty() {
+        return Err(invalid(what)("no CERTIFICATE in the PEM data"));
+    }
+    Ok(list)
+}
+
+/// How long a certificate is still good, in seconds; less than none once it has expired.
+pub fn seconds_left(pem: &Pem) -> Option<f64> {
+    let own = certificates(pem).ok()?.into_iter().next()?;
+    let (_, certificate) = X509Certificate::from_der(&own).ok()?;
+    let now = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .ok()?;
+    let end = certificate.validity().not_after.timestamp();
+    // Whole seconds are few enough for floating point.
+    Some(end as f64 - now.as_secs_f64())
+}
+
+fn private_key(pem: &Pem) -> Result<PrivateKeyDer<'static>, AgentError> {
+    let what = "private key";
+    let text = pem.read().map_err(invalid(what))?;
+    rustls_pemfile::private_key(&mut text.as_slice())
+        .map_err(invalid(what))?
+        .ok_or_else(|| invalid(what)("no PRIVATE KEY in the PEM data"))
+}
+
+fn roots(ca: &Pem) -> Result<RootCertStore, AgentError> {
+    let mut store = RootCertStore::empty();
+    for certificate in certificates(ca)? {
+        store.add(certificate).map_err(invalid("CA"))?;
+    }
+    Ok(store)
+}
+
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// The agent as a client: trusts `ca` alone, shows `identity`, prefers HTTP/2.
+pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, AgentError> {
+    let what = "client identity";
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(invalid(what))?
+        .with_root_certificates(roots(ca)?)
+        .with_client_auth_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
+        .map_err(invalid(what))?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// The agent as a server, and the CA of its clients.
+pub struct Listener {
+    pub config: ServerConfig,
+    pub trust: ClientCa,
+}
+
+/// Verifies the certificates of clients that present one instead of a token.
+pub struct ClientCa(Arc<dyn ClientCertVerifier>);
+
+impl ClientCa {
+    /// Whether the chain, the peer's own certificate first, is good now.
+    pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
+        chain.split_first().is_some_and(|(own, others)| {
+            let now = UnixTime::now();
+            self.0.verify_client_cert(own, others, now).is_ok()
+        })
+    }
+}
+
+/// The agent as a server. In the handshake a client only proves that it holds its certificate's key: a client that is not signed by
+/// `client_ca` gets an HTTP response, not a broken connection.
+pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
+    let what = "serving identity";
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca)?), provider())
+            .allow_unauthenticated()
+            .build()
+            .map_err(invalid(what))?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(invalid(what))?
+        .with_client_cert_verifier(Arc::new(RequestClientCert::new(
+            verifier.root_hint_subjects().to_vec(),
+        )))
+        .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
+        .map_err(invalid(what))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let trust = ClientCa(verifier);
+    Ok(Listener { config, trust })
+}
+
+/// A client that trusts every certificate: what probes of a pod's own HTTPS port do.
+pub fn unverified_client_config() -> ClientConfig {
+    SkipVerify::certificate_and_signature().client_config()
+}

@@ -1,0 +1,93 @@
+//! Admission of the pods that are bound to the node: the kubelet's checks in its order, with its reasons and words. Pure except for
+//! `admitter`.
+//!
+//! The scheduler has made most of them before; a pod that names its node itself passes by the scheduler. What the node has taken it
+//! does not check again.
+//!
+//! Upstream: `pkg/kubelet/lifecycle`.
+
+mod admitter;
+mod fit;
+mod platform;
+mod preemption;
+mod pressure;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use node_core::spec;
+use node_core::sysctls::Allowlist;
+use node_resources::devices::Capacities;
+use node_runtime::cri::runtime_features::RuntimeFeatures;
+
+pub use admitter::Admitter;
+
+/// Why a pod is not run here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejection {
+    /// The reason in the pod's status, and the event's.
+    pub reason: String,
+    pub message: String,
+}
+
+impl Rejection {
+    fn new(reason: &str, message: impl Into<String>) -> Rejection {
+        Rejection {
+            reason: reason.into(),
+            message: message.into(),
+        }
+    }
+
+    /// Whether the node's object is the reason, of which the agent may know an old state.
+    pub(crate) fn depends_on_node_object(&self) -> bool {
+        [fit::AFFINITY, fit::TAINTS, pressure::REASON].contains(&self.reason.as_str())
+    }
+}
+
+/// The state of the node that a pod is checked against.
+pub struct AdmitAttributes<'a> {
+    /// The node's object: labels, taints, conditions, and resources that others add to it.
+    pub node: &'a Node,
+    /// What the machine itself gives to pods: thousandths of a CPU, else whole units.
+    pub allocatable: &'a BTreeMap<String, i64>,
+    /// What device plugins offer.
+    pub devices: &'a Capacities,
+    /// The other pods that the node has taken, with what they were promised.
+    pub others: &'a [Arc<Pod>],
+    pub runtime_features: &'a RuntimeFeatures,
+    /// Whether the kernel has AppArmor.
+    pub app_armor: bool,
+    pub sysctls: &'a Allowlist,
+}
+
+type Check = fn(&Pod, &AdmitAttributes<'_>) -> Result<(), Rejection>;
+
+const CHECKS: [Check; 6] = [
+    pressure::check,
+    check_sysctls,
+    platform::system,
+    platform::groups,
+    fit::check,
+    platform::app_armor,
+];
+
+/// Whether the node takes the pod; the first check that fails says why not. A critical pod may still have to preempt others.
+pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
+    CHECKS.iter().try_for_each(|check| check(pod, attributes))
+}
+
+fn check_sysctls(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
+    let host_ipc = pod.spec.as_ref().and_then(|s| s.host_ipc) == Some(true);
+    let requested = spec::security_context(pod).and_then(|c| c.sysctls.as_deref());
+    for sysctl in requested.unwrap_or_default() {
+        let allowed = attributes
+            .sysctls
+            .check(&sysctl.name, spec::host_network(pod), host_ipc);
+        allowed
+            .map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
+    }
+    Ok(())
+}

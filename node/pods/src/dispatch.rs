@@ -1,0 +1,330 @@
+//! Dispatches pods to their workers: one worker for each uid, started when the pod is bound here, has a manifest or is found in the
+//! runtime, ended when nothing of it is left.
+//!
+//! It runs before any master has answered. Until the API's pods have been listed, those that have a checkpoint can be ended, but
+//! nothing of them is started, and nothing is cleaned up as an orphan.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/pod/pod_manager.go`.
+
+mod api_source;
+mod orphans;
+mod static_source;
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use health::ClockSteps;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use node_core::pod_set::PodSet;
+use node_core::spec;
+use node_core::termination::Termination;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::Instrument;
+
+use crate::admission::{Admitter, Rejection};
+use crate::interfaces::Dependencies;
+use crate::pod::{Desired, Progress, Wakers, Worker};
+
+pub(crate) use static_source::StaticPod;
+
+/// Wait before a pod gets another worker after one that panicked.
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
+
+/// The API's mirror pods of this node, by [`spec::full_name`].
+pub type Mirrors = BTreeMap<String, Arc<Pod>>;
+
+/// A running worker.
+struct Handle {
+    desired: watch::Sender<Desired>,
+    wakers: Wakers,
+}
+
+impl Handle {
+    /// The pod. A static one has no status but its worker's.
+    fn pod(&self) -> Arc<Pod> {
+        let pod = self.desired.borrow().pod.clone();
+        if spec::is_static(&pod) {
+            self.with_local_status()
+        } else {
+            pod
+        }
+    }
+
+    fn with_local_status(&self) -> Arc<Pod> {
+        let pod = self.desired.borrow().pod.clone();
+        let status = self.wakers.progress.borrow().status.clone();
+        match status {
+            Some(status) => Arc::new(Pod {
+                status: Some(status.as_ref().clone()),
+                ..pod.as_ref().clone()
+            }),
+            None => pod,
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        !self.wakers.progress.borrow().stopped
+    }
+}
+
+/// All pods of this node.
+pub struct Pods {
+    pub(crate) deps: Arc<Dependencies>,
+    admitter: Admitter,
+    handles: Arc<Mutex<BTreeMap<String, Handle>>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+    /// Grows whenever something in the runtime changed.
+    changes: watch::Sender<u64>,
+    /// Whether the API's pods have been listed once.
+    synced: watch::Sender<bool>,
+    /// Held from a pod's admission until it counts among the others.
+    admission: tokio::sync::Mutex<()>,
+    /// Deleted pods that a restore has brought back, by uid. Each starts again once its worker has ended.
+    returned: Mutex<BTreeMap<String, Pod>>,
+    mirrors: watch::Sender<Mirrors>,
+    /// Signals that the worker of a static pod has begun or ended.
+    static_workers: watch::Sender<()>,
+}
+
+impl Pods {
+    pub fn new(deps: Arc<Dependencies>, admitter: Admitter, stop: CancellationToken) -> Arc<Pods> {
+        Arc::new(Pods {
+            admitter,
+            deps,
+            handles: Arc::default(),
+            tasks: TaskTracker::new(),
+            stop,
+            changes: watch::Sender::new(0),
+            synced: watch::Sender::new(false),
+            admission: tokio::sync::Mutex::default(),
+            returned: Mutex::default(),
+            mirrors: watch::Sender::new(Mirrors::new()),
+            static_workers: watch::Sender::new(()),
+        })
+    }
+
+    /// The Node as it was last seen.
+    pub(crate) fn node(&self) -> watch::Receiver<Arc<Node>> {
+        self.admitter.node.subscribe()
+    }
+
+    /// All pods with the latest statuses of their workers, which the API may not have yet.
+    pub fn with_local_status(&self) -> Vec<Arc<Pod>> {
+        self.handles
+            .lock()
+            .values()
+            .map(Handle::with_local_status)
+            .collect()
+    }
+
+    /// Notifies those who wait for any change in the runtime.
+    pub(crate) fn notify_runtime_change(&self) {
+        self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Changes whenever something in the runtime changed.
+    pub fn runtime_changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Stops a pod for a shutdown within `grace_period`, without ending it: it runs again after the reboot, or after [`Self::resume`].
+    /// The future resolves when its containers have stopped and its volumes are unmounted.
+    pub(crate) fn suspend(
+        &self,
+        uid: &str,
+        grace_period: Duration,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        if let Some(handle) = self.handles.lock().get(uid) {
+            let suspend = |desired: &mut Desired| desired.suspension = Some(grace_period);
+            handle.desired.send_modify(suspend);
+        }
+        reaches(self.progress(uid), |p| p.suspended || p.reclaimed)
+    }
+
+    /// Lets all suspended pods run again: the shutdown was cancelled.
+    pub(crate) fn resume(&self) {
+        for handle in self.handles.lock().values() {
+            let resume = |desired: &mut Desired| desired.suspension.take().is_some();
+            handle.desired.send_if_modified(resume);
+            handle.wakers.progress.send_modify(|p| p.suspended = false);
+        }
+    }
+
+    /// Resolves when the API shows the pod's final phase; never without a master.
+    pub fn reported(&self, uid: &str) -> impl Future<Output = ()> + Send + use<> {
+        let handles = self.handles.lock();
+        let object = handles.get(uid).map(|h| h.wakers.object.subscribe());
+        reaches(object, |pod| pod.as_deref().is_some_and(spec::has_ended))
+    }
+
+    fn progress(&self, uid: &str) -> Option<watch::Receiver<Progress>> {
+        let handles = self.handles.lock();
+        handles.get(uid).map(|h| h.wakers.progress.subscribe())
+    }
+
+    /// Has every worker look at its tokens and timers again when the clock steps. Never returns.
+    pub async fn watch_clock_steps(self: Arc<Self>) {
+        let mut steps = ClockSteps::new();
+        loop {
+            steps.next().await;
+            tracing::info!("the system clock jumped; resyncing all pods");
+            let handles = self.handles.lock();
+            handles.values().for_each(|h| h.wakers.objects.notify_one());
+        }
+    }
+
+    /// Whether the node has yet to decide about the pod. What it has taken has a directory, also after a restart of the agent.
+    fn is_new(&self, pod: &Pod) -> bool {
+        let uid = spec::uid(pod);
+        !spec::has_ended(pod)
+            && pod.metadata.deletion_timestamp.is_none()
+            && !self.handles.lock().contains_key(uid)
+            && !self.deps.volumes.pod_dir(uid).exists()
+            && self.deps.terminations.read(uid).is_none()
+    }
+
+    /// Runs admission; a rejection is also recorded as an Event.
+    async fn rejection(&self, pod: &Pod) -> Option<Rejection> {
+        let admitted = self.admitter.admit(pod, &self.deps, self).await;
+        let rejection = admitted.err()?;
+        let recorder = &self.deps.recorder;
+        recorder.warning(
+            pod,
+            None,
+            rejection.reason.clone(),
+            rejection.message.clone(),
+        );
+        Some(rejection)
+    }
+
+    fn start(&self, mut desired: Desired, rejection: Option<Rejection>) -> Handle {
+        let wakers = Wakers::default();
+        let pod = desired.pod.clone();
+        let uid = spec::uid(&pod).to_string();
+        if spec::has_ended(&pod) || rejection.is_some() {
+            wakers.progress.send_modify(|p| p.stopped = true);
+        } else if !desired.gone {
+            self.deps.allocations.add(&pod, &wakers.runtime);
+            desired.termination = self.deps.terminations.read(&uid);
+        }
+        let span = span(&pod);
+        let (sender, receiver) = watch::channel(desired);
+        // Unboxed, the task would have room for it twice: as captured, and as awaited.
+        let work = work(self.deps.clone(), receiver, wakers.clone(), rejection).boxed();
+        let (handles, stop) = (self.handles.clone(), self.stop.clone());
+        let static_workers = spec::is_static(&pod).then(|| self.static_workers.clone());
+        self.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = work.instrument(span) => drop(handles.lock().remove(&uid)),
+            }
+            if let Some(static_workers) = static_workers {
+                static_workers.send_replace(());
+            }
+        });
+        Handle {
+            desired: sender,
+            wakers,
+        }
+    }
+}
+
+impl PodSet for Pods {
+    fn list(&self) -> Vec<Arc<Pod>> {
+        self.handles.lock().values().map(Handle::pod).collect()
+    }
+
+    fn active(&self) -> Vec<Arc<Pod>> {
+        let handles = self.handles.lock();
+        let active = handles.values().filter(|h| h.is_active()).map(Handle::pod);
+        // Nothing is known of an orphan but its name.
+        let pods: Vec<_> = active
+            .filter(|pod| !spec::containers(pod).is_empty())
+            .collect();
+        drop(handles);
+        let allocations = &self.deps.allocations;
+        pods.iter().map(|pod| allocations.allocated(pod)).collect()
+    }
+
+    fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+        let mut found = self.list();
+        found.retain(|p| spec::namespace(p) == namespace && spec::name(p) == name);
+        found
+            .into_iter()
+            .max_by_key(|p| (p.metadata.creation_timestamp.clone(), p.status.is_some()))
+    }
+
+    fn is_synced(&self) -> bool {
+        *self.synced.borrow()
+    }
+
+    fn synced(&self) -> BoxFuture<'static, ()> {
+        reaches(Some(self.synced.subscribe()), |synced| *synced).boxed()
+    }
+
+    fn wake(&self, uid: &str) -> bool {
+        let handles = self.handles.lock();
+        handles
+            .get(uid)
+            .map(|h| h.wakers.runtime.notify_one())
+            .is_some()
+    }
+
+    fn kill(&self, uid: &str, termination: Termination) -> BoxFuture<'static, ()> {
+        if let Some(handle) = self.handles.lock().get(uid).filter(|h| h.is_active()) {
+            handle.desired.send_modify(|desired| {
+                let first = desired.termination.take();
+                let both = first.map(|first| first.followed_by(&termination));
+                desired.termination = Some(both.unwrap_or(termination));
+            });
+        }
+        reaches(self.progress(uid), |progress| progress.stopped).boxed()
+    }
+
+    fn reclaimed(&self, uid: &str) -> BoxFuture<'static, ()> {
+        reaches(self.progress(uid), |progress| progress.reclaimed).boxed()
+    }
+}
+
+/// Resolves when the value is as wanted, or nobody is left to change it.
+async fn reaches<T>(value: Option<watch::Receiver<T>>, is_reached: fn(&T) -> bool) {
+    if let Some(mut value) = value {
+        let _ = value.wait_for(is_reached).await;
+    }
+}
+
+/// Names the pod in every log line of its worker. The level is `error` so that no `--log-level` shows a line without it.
+fn span(pod: &Pod) -> tracing::Span {
+    let (namespace, name, uid) = (spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    tracing::error_span!(parent: None, "pod", %namespace, %name, %uid)
+}
+
+/// A pod's worker, and another one after it should it panic: a pod that nobody looks after would never end.
+async fn work(
+    deps: Arc<Dependencies>,
+    desired: watch::Receiver<Desired>,
+    wakers: Wakers,
+    rejection: Option<Rejection>,
+) {
+    loop {
+        let mut worker = Worker::new(deps.clone(), desired.clone(), wakers.clone());
+        if let Some(rejection) = &rejection {
+            worker.reject(rejection);
+        }
+        if AssertUnwindSafe(worker.run()).catch_unwind().await.is_ok() {
+            return;
+        }
+        drop(worker);
+        tracing::error!("pod worker panicked; restarting it");
+        tokio::time::sleep(PANIC_RESTART_DELAY).await;
+    }
+}

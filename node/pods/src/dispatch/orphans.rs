@@ -1,0 +1,128 @@
+//! Pods that an earlier run of the agent has left: restored from their checkpoints until the API is heard, cleaned up if it does
+//! not know them.
+//!
+//! Upstream: `HandlePodCleanups` in `pkg/kubelet/kubelet_pods.go`. The kubelet restores nothing.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use k8s_cri::v1::PodSandboxState;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use node_core::pod_set::PodSet;
+use node_core::{labels, spec};
+
+use super::Pods;
+use crate::pod::{Desired, checkpoint};
+
+impl Pods {
+    /// Starts workers for the API's pods that still run, so that they can be evicted, fenced and shut down without a master.
+    /// Returns the static pods that have a checkpoint.
+    pub async fn restore(&self) -> Vec<Pod> {
+        let volumes = &self.deps.volumes;
+        let saved = volumes.known_pods().into_iter();
+        let saved = saved.filter_map(|uid| checkpoint::read(&volumes.pod_dir(&uid)));
+        let (static_pods, others): (Vec<Pod>, Vec<Pod>) = saved.partition(spec::is_static);
+        let sandboxes = self.deps.runtime.list_sandboxes(&[]).await;
+        let ready = sandboxes.iter().flatten();
+        let ready = ready.filter(|s| s.state() == PodSandboxState::SandboxReady);
+        let running: HashSet<&String> = ready
+            .filter_map(|s| s.labels.get(labels::POD_UID))
+            .collect();
+        let mut handles = self.handles.lock();
+        for pod in others {
+            let uid = spec::uid(&pod).to_string();
+            if running.contains(&uid) {
+                let desired = Desired {
+                    confirmed: false,
+                    ..Desired::new(Arc::new(pod))
+                };
+                handles.insert(uid, self.start(desired, None));
+            }
+        }
+        static_pods
+    }
+
+    /// Ends and removes what the runtime has of a pod without a worker, once the API's pods are known.
+    pub(crate) fn clean_up_orphan(
+        &self,
+        labels: &HashMap<String, String>,
+        annotations: &HashMap<String, String>,
+    ) {
+        if let Some((_, pod)) = orphan(labels, annotations).filter(|_| self.is_synced()) {
+            self.clean_up(pod);
+        }
+    }
+
+    /// Ends and removes a pod that nobody wants, unless it has a worker.
+    pub(crate) fn clean_up(&self, pod: Pod) {
+        let uid = spec::uid(&pod).to_string();
+        self.handles.lock().entry(uid).or_insert_with_key(|uid| {
+            let name = spec::format_pod(&pod);
+            tracing::info!(uid, pod = name, "cleaning up an orphaned pod");
+            let desired = Desired {
+                gone: true,
+                ..Desired::new(Arc::new(pod))
+            };
+            self.start(desired, None)
+        });
+    }
+
+    /// After a full list: cleans up the pods that only the runtime or the disk knows.
+    pub(super) async fn clean_up_unlisted(&self, listed: &HashSet<String>) {
+        let mut found: BTreeMap<String, Pod> = BTreeMap::new();
+        match self.deps.runtime.list_sandboxes(&[]).await {
+            Ok(sandboxes) => found.extend(
+                sandboxes
+                    .iter()
+                    .filter_map(|s| orphan(&s.labels, &s.annotations)),
+            ),
+            Err(error) => tracing::warn!(%error, "failed to list sandboxes"),
+        }
+
+        for (uid, pod) in found {
+            if !listed.contains(&uid) {
+                self.clean_up(pod);
+            }
+        }
+        self.clean_up_directories(listed);
+    }
+
+    /// Cleans up the pods that have a directory, no worker, and are not `listed`.
+    pub(super) fn clean_up_directories(&self, listed: &HashSet<String>) {
+        for uid in self.deps.volumes.known_pods() {
+            if !listed.contains(&uid) {
+                let mut pod = Pod::default();
+                pod.metadata.uid = Some(uid);
+                self.clean_up(pod);
+            }
+        }
+    }
+}
+
+/// What the runtime remembers of a pod.
+fn orphan(
+    own: &HashMap<String, String>,
+    annotations: &HashMap<String, String>,
+) -> Option<(String, Pod)> {
+    // Without one it would have the directory of all pods.
+    let uid = own.get(labels::POD_UID).filter(|uid| !uid.is_empty())?;
+    let uid = uid.clone();
+    let grace = annotations
+        .get(labels::POD_TERMINATION_GRACE)
+        .and_then(|s| s.parse().ok());
+    let pod = Pod {
+        metadata: ObjectMeta {
+            name: own.get(labels::POD_NAME).cloned(),
+            namespace: own.get(labels::POD_NAMESPACE).cloned(),
+            uid: Some(uid.clone()),
+            ..Default::default()
+        },
+        spec: Some(PodSpec {
+            termination_grace_period_seconds: grace,
+            ..Default::default()
+        }),
+        status: None,
+    };
+    Some((uid, pod))
+}

@@ -1,0 +1,27 @@
+//! The traits of `interfaces` on a real node. Nothing is decided here.
+
+mod api;
+mod containerd_events;
+mod images;
+mod launcher;
+mod network;
+mod resources;
+mod runtime;
+mod volumes;
+
+use k8s_openapi::jiff::Timestamp;
+
+use crate::interfaces::Clock;
+pub use api::ApiClient;
+pub use launcher::HostLauncher;
+pub use network::HostNetwork;
+pub use resources::HostResources;
+pub use volumes::HostVolumes;
+
+pub struct SystemClock;
+
+impl Clock for SystemClock {
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+}

@@ -1,0 +1,74 @@
+//! The API server behind the agent's client.
+
+use async_trait::async_trait;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::runtime::{WatchStreamExt, watcher};
+use node_core::{api, spec};
+use node_io::WatchBackoff;
+use serde_json::{Value, json};
+
+use crate::interfaces::Api;
+
+pub struct ApiClient {
+    pub client: kube::Client,
+    pub node_name: String,
+}
+
+#[async_trait]
+impl Api for ApiClient {
+    fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>> {
+        let config =
+            watcher::Config::default().fields(&format!("spec.nodeName={}", self.node_name));
+        let events = watcher(kube::Api::<Pod>::all(self.client.clone()), config);
+        let events = events.modify(compact).backoff(WatchBackoff::default());
+        let events = events.filter_map(|event| {
+            let event = event.inspect_err(|error| tracing::info!(%error, "failed to watch pods"));
+            std::future::ready(event.ok())
+        });
+        events.boxed()
+    }
+
+    async fn get_node(&self) -> kube::Result<Node> {
+        kube::Api::all(self.client.clone())
+            .get(&self.node_name)
+            .await
+    }
+
+    async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {
+        let pods = kube::Api::<Pod>::namespaced(self.client.clone(), spec::namespace(pod));
+        let patch = Patch::Strategic(json!({"metadata": {"uid": spec::uid(pod)}, "status": patch}));
+        let patched = pods
+            .patch_status(spec::name(pod), &PatchParams::default(), &patch)
+            .await;
+        Ok(unless_gone(patched)?.and_then(|pod| pod.status))
+    }
+
+    async fn delete_pod(&self, pod: &Pod) -> kube::Result<()> {
+        let pods = kube::Api::<Pod>::namespaced(self.client.clone(), spec::namespace(pod));
+        let preconditions = Preconditions {
+            uid: pod.metadata.uid.clone(),
+            resource_version: None,
+        };
+        let parameters = DeleteParams::default()
+            .grace_period(0)
+            .preconditions(preconditions);
+        unless_gone(pods.delete(spec::name(pod), &parameters).await).map(drop)
+    }
+}
+
+/// A conflict means that another pod has the name.
+fn unless_gone<T>(response: kube::Result<T>) -> kube::Result<Option<T>> {
+    match response {
+        Err(error) if api::is_not_found(&error) || api::is_conflict(&error) => Ok(None),
+        response => response.map(Some),
+    }
+}
+
+/// The node has no use for managed fields, and a clone has no spare capacity in its lists.
+fn compact(pod: &mut Pod) {
+    pod.metadata.managed_fields = None;
+    *pod = pod.clone();
+}

@@ -1,0 +1,63 @@
+//! The volumes of pods on the node's disks, with the API objects that fill them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use k8s_openapi::api::core::v1::Pod;
+use node_core::fieldref::NodeFields;
+use node_core::objects::SourceCache;
+use node_volumes::{ImageVolumes, Mounted, OperationError, VolumeError};
+use tokio::sync::Notify;
+
+use crate::interfaces::Volumes;
+use crate::kuberuntime::user_ids::UserIds;
+
+pub struct HostVolumes {
+    pub volumes: Arc<node_volumes::Volumes>,
+    pub image_volumes: ImageVolumes,
+    pub sources: SourceCache,
+    /// A pod keeps its user ids as long as its files exist.
+    pub user_ids: UserIds,
+    /// The node's part of the downward API.
+    pub node_fields: NodeFields,
+}
+
+#[async_trait]
+impl Volumes for HostVolumes {
+    fn pod_dir(&self, uid: &str) -> PathBuf {
+        self.volumes.pod_dir(uid)
+    }
+
+    fn known_pods(&self) -> Vec<String> {
+        self.volumes.known_pods()
+    }
+
+    fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>) {
+        self.sources.register(pod, changed);
+    }
+
+    async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError> {
+        let sources = self.sources.get(pod).await.map_err(|error| VolumeError {
+            reason: "FailedMount",
+            message: error.to_string(),
+        })?;
+        self.volumes.set_up(pod, &sources, &self.node_fields).await
+    }
+
+    async fn unmount(&self, uid: &str) -> Result<(), OperationError> {
+        self.volumes.unmount(uid).await
+    }
+
+    async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
+        self.sources.unregister(uid);
+        self.image_volumes.tear_down(uid).await?;
+        self.volumes.tear_down(uid).await?;
+        self.user_ids.release(uid);
+        Ok(())
+    }
+
+    async fn unstaged(&self) {
+        self.volumes.unstaged().await;
+    }
+}

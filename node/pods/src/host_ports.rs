@@ -1,0 +1,92 @@
+//! The `hostPort`s of running pods, published to the service proxy.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
+use node_network::{HostPort, Protocol};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::observed::Sandbox;
+
+/// The host ports of pods, by pod; the service proxy watches them.
+pub struct HostPorts {
+    by_pod: Mutex<BTreeMap<String, Vec<HostPort>>>,
+    sender: watch::Sender<Vec<HostPort>>,
+}
+
+impl HostPorts {
+    /// None yet, and a receiver that watches them.
+    pub fn new() -> (HostPorts, watch::Receiver<Vec<HostPort>>) {
+        let (sender, receiver) = watch::channel(Vec::new());
+        (
+            HostPorts {
+                by_pod: Mutex::default(),
+                sender,
+            },
+            receiver,
+        )
+    }
+
+    /// Sets the ports of a pod; without an address it has none.
+    pub fn set(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
+        let ips = sandbox
+            .filter(|s| s.ready && !s.host_network)
+            .map(|s| s.ips.as_slice())
+            .unwrap_or_default();
+        let ports = ips
+            .iter()
+            .filter_map(|ip| ip.parse().ok())
+            .flat_map(|ip| host_ports(pod, ip))
+            .collect();
+        self.replace(spec::uid(pod), ports);
+    }
+
+    /// The pod is gone.
+    pub fn remove(&self, uid: &str) {
+        self.replace(uid, Vec::new());
+    }
+
+    /// Sets the ports of the node's own service of that name.
+    pub fn set_for_service(&self, name: &str, ports: Vec<HostPort>) {
+        self.replace(name, ports);
+    }
+
+    fn replace(&self, uid: &str, ports: Vec<HostPort>) {
+        let mut by_pod = self.by_pod.lock();
+        let before = if ports.is_empty() {
+            by_pod.remove(uid)
+        } else {
+            by_pod.insert(uid.to_string(), ports.clone())
+        };
+        if before.unwrap_or_default() != ports {
+            self.sender
+                .send_replace(by_pod.values().flatten().cloned().collect());
+        }
+    }
+}
+
+fn host_ports(pod: &Pod, pod_ip: std::net::IpAddr) -> Vec<HostPort> {
+    let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
+    ports
+        .filter_map(|port| {
+            let host_ip: Option<std::net::IpAddr> =
+                port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
+            if host_ip.is_some_and(|ip| ip.is_ipv6() != pod_ip.is_ipv6()) {
+                return None;
+            }
+            Some(HostPort {
+                host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
+                host_port: u16::try_from(port.host_port?).ok().filter(|p| *p > 0)?,
+                protocol: match port.protocol.as_deref() {
+                    Some("UDP") => Protocol::Udp,
+                    Some("SCTP") => Protocol::Sctp,
+                    _ => Protocol::Tcp,
+                },
+                pod_ip,
+                container_port: u16::try_from(port.container_port).ok()?,
+            })
+        })
+        .collect()
+}

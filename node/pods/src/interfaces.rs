@@ -1,0 +1,169 @@
+//! All that the pod workers know of the rest of the node.
+
+mod launcher;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::watcher;
+use node_core::events::Recorder;
+use node_core::requirements::PodResources;
+use node_core::self_fence::Contact;
+use node_core::termination::Records;
+use node_resources::allocation::Allocations;
+use node_resources::devices::DeviceError;
+use node_volumes::{Mounted, OperationError, VolumeError};
+use serde_json::Value;
+use tokio::sync::Notify;
+use tonic::Status;
+
+use crate::observed::Sandbox;
+pub use launcher::{Isolation, Launch, Launcher, Pulled, SandboxError, StartError};
+
+/// What the pod workers need from the rest of the agent.
+pub struct Dependencies {
+    pub runtime: Arc<dyn Runtime>,
+    pub volumes: Arc<dyn Volumes>,
+    pub api: Arc<dyn Api>,
+    pub clock: Arc<dyn Clock>,
+    pub launcher: Arc<dyn Launcher>,
+    pub resources: Arc<dyn Resources>,
+    pub network: Arc<dyn Network>,
+    pub recorder: Recorder,
+    pub allocations: Arc<Allocations>,
+    pub terminations: Records,
+    pub facts: NodeFacts,
+    /// None unless self-fencing is configured.
+    pub self_fence: Option<Contact>,
+}
+
+/// What of the node goes into a pod's status.
+#[derive(Debug, Clone)]
+pub struct NodeFacts {
+    /// The node's own addresses.
+    pub host_ips: Vec<String>,
+    /// The runtime's name, the scheme of container ids: `containerd`.
+    pub runtime_name: String,
+}
+
+/// The wall clock. Delays and timeouts use Tokio's clock.
+pub trait Clock: Send + Sync {
+    fn now(&self) -> Timestamp;
+
+    /// Zero for a time that has passed.
+    fn until(&self, time: Timestamp) -> Duration {
+        time.duration_since(self.now())
+            .try_into()
+            .unwrap_or_default()
+    }
+}
+
+/// An event of the runtime: the id of what ended, if the event says so.
+pub type Trigger = Option<String>;
+
+/// The calls of CRI that pods need. Stopping or removing what does not exist succeeds. A call that creates or starts something
+/// must be awaited to its end: if it is cancelled, the runtime may leave a shim, a mount or a cgroup that it does not list.
+#[async_trait]
+pub trait Runtime: Send + Sync {
+    /// Whether what the runtime does not list is really gone.
+    fn lists_are_complete(&self) -> bool;
+    /// Waits, for a limited time, until the runtime can create sandboxes and containers.
+    async fn ready(&self) -> Result<(), Status>;
+    /// The stream ends when the connection does.
+    fn events(&self) -> BoxStream<'static, Vec<Trigger>>;
+    async fn list_sandboxes(&self, labels: &[(&str, &str)])
+    -> Result<Vec<cri::PodSandbox>, Status>;
+    async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>, Status>;
+    async fn run_sandbox(
+        &self,
+        config: cri::PodSandboxConfig,
+        handler: String,
+    ) -> Result<String, Status>;
+    async fn stop_sandbox(&self, id: &str) -> Result<(), Status>;
+    async fn remove_sandbox(&self, id: &str) -> Result<(), Status>;
+    async fn list_containers(&self, labels: &[(&str, &str)])
+    -> Result<Vec<cri::Container>, Status>;
+    async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status>;
+    async fn create_container(
+        &self,
+        request: cri::CreateContainerRequest,
+    ) -> Result<String, Status>;
+    async fn start_container(&self, id: &str) -> Result<(), Status>;
+    async fn stop_container(&self, id: &str, grace_seconds: i64) -> Result<(), Status>;
+    async fn update_container(
+        &self,
+        id: &str,
+        resources: cri::LinuxContainerResources,
+    ) -> Result<(), Status>;
+    async fn remove_container(&self, id: &str) -> Result<(), Status>;
+    async fn exec_sync(
+        &self,
+        id: &str,
+        command: Vec<String>,
+        limit: Duration,
+    ) -> Result<cri::ExecSyncResponse, Status>;
+    async fn list_container_stats(
+        &self,
+        labels: &[(&str, &str)],
+    ) -> Result<Vec<cri::ContainerStats>, Status>;
+}
+
+/// The directories and volumes of pods.
+#[async_trait]
+pub trait Volumes: Send + Sync {
+    fn pod_dir(&self, uid: &str) -> PathBuf;
+    /// The uids of the pods that have a directory.
+    fn known_pods(&self) -> Vec<String>;
+    /// Notifies `changed` of each change of an object that the pod refers to, until [`Self::tear_down`].
+    fn watch_objects(&self, pod: &Pod, changed: &Arc<Notify>);
+    /// Mounts the volumes, or brings their content up to date.
+    async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError>;
+    /// Unmounts the persistent volumes, and keeps the pod's directory.
+    async fn unmount(&self, uid: &str) -> Result<(), OperationError>;
+    /// Unmounts everything, and removes the pod's directory.
+    async fn tear_down(&self, uid: &str) -> Result<(), OperationError>;
+    /// Resolves when no volume is staged that no pod uses.
+    async fn unstaged(&self);
+}
+
+/// The API server.
+#[async_trait]
+pub trait Api: Send + Sync {
+    /// The pods that are bound to this node. The stream retries by itself, and never ends.
+    fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>>;
+    async fn get_node(&self) -> kube::Result<Node>;
+    /// Applies a strategic merge patch to the status, and returns the result; none if the pod with this uid is gone.
+    async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>>;
+    /// Removes the object at once. A pod that is gone is no error.
+    async fn delete_pod(&self, pod: &Pod) -> kube::Result<()>;
+}
+
+/// The cgroups and devices of pods.
+#[async_trait]
+pub trait Resources: Send + Sync {
+    async fn create_cgroup(&self, pod: &Pod);
+    async fn limit_cgroup(&self, pod: &Pod, limits: PodResources);
+    async fn remove_cgroup(&self, uid: &str);
+    /// In bytes.
+    fn memory_usage(&self, pod: &Pod) -> Option<i64>;
+    async fn prepare_devices(&self, pod: &Pod) -> Result<(), DeviceError>;
+    async fn release_devices(&self, uid: &str) -> Result<(), DeviceError>;
+    fn holds_devices(&self, uid: &str) -> bool;
+    fn add_device_health(&self, pod: &Pod, status: &mut PodStatus);
+}
+
+/// The node's network: host ports, tunnels and NetworkPolicies.
+#[async_trait]
+pub trait Network: Send + Sync {
+    /// Publishes the addresses of the pod's ready sandbox.
+    fn publish(&self, pod: &Pod, sandbox: Option<&Sandbox>);
+    fn withdraw(&self, uid: &str);
+    /// Waits until the pod's NetworkPolicies are in the kernel. `has_run` says that a container has run in its sandbox.
+    async fn policies_enforced(&self, pod: &Pod, has_run: bool) -> Result<(), StartError>;
+}

@@ -1,0 +1,137 @@
+//! How a pod worker gets images, and the configuration of sandboxes and containers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::jiff::SignedDuration;
+use node_core::api;
+use node_core::waiting::Waiting;
+use node_runtime::cri::runtime_features::HandlerFeatures;
+use node_runtime::images::pull::PullBackoff;
+use node_volumes::Mounted;
+
+use crate::kuberuntime::user_ids;
+use crate::observed::{self, Sandbox};
+
+/// The delay before a container that could not be created is tried again, as the kubelet's.
+const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
+
+/// Prepares what the runtime is asked to create, with its files on the host.
+#[async_trait]
+pub trait Launcher: Send + Sync {
+    /// It may be cancelled.
+    async fn isolation(&self, pod: &Pod) -> Result<Isolation, SandboxError>;
+    fn prepare_sandbox(
+        &self,
+        pod: &Pod,
+        attempt: u32,
+        isolation: &Isolation,
+    ) -> cri::PodSandboxConfig;
+    /// It may be cancelled.
+    async fn pull(
+        &self,
+        launch: &Launch<'_>,
+        backoff: &mut PullBackoff,
+    ) -> Result<Pulled, StartError>;
+    /// It mounts subPaths and image volumes, and must not be cancelled.
+    async fn prepare_container(
+        &self,
+        launch: &Launch<'_>,
+        pulled: Pulled,
+    ) -> Result<cri::CreateContainerRequest, StartError>;
+    fn container_resources(&self, pod: &Pod, container: &Container)
+    -> cri::LinuxContainerResources;
+    /// Links the container's log where log collectors look for it.
+    fn link_log(&self, launch: &Launch<'_>, id: &str);
+    fn remove_container_files(&self, pod: &Pod, container: &observed::Container);
+    async fn remove_logs(&self, pod: &Pod);
+}
+
+/// One start of a container.
+pub struct Launch<'a> {
+    pub pod: &'a Arc<Pod>,
+    pub container: &'a Container,
+    pub restart_count: u32,
+    pub sandbox: Sandbox,
+    pub pod_ips: Vec<String>,
+    pub isolation: Isolation,
+    pub mounted: Arc<Mounted>,
+    /// The container whose processes an ephemeral container sees.
+    pub target_id: Option<String>,
+}
+
+/// The images of a container.
+#[derive(Default)]
+pub struct Pulled {
+    pub image: cri::Image,
+    /// The reference and the image of each image volume, by the volume's name.
+    pub volumes: BTreeMap<String, (String, cri::Image)>,
+}
+
+/// A container that did not start: what its status says, the Event's message, and when to try again.
+pub struct StartError {
+    pub waiting: Waiting,
+    pub event: String,
+    pub delay: SignedDuration,
+}
+
+impl StartError {
+    pub(crate) fn new(reason: &str, message: String) -> StartError {
+        StartError {
+            event: format!("Error: {message}"),
+            waiting: Waiting {
+                reason: reason.into(),
+                message,
+            },
+            delay: CREATE_RETRY,
+        }
+    }
+
+    pub(crate) fn config(error: impl std::error::Error) -> StartError {
+        StartError::new("CreateContainerConfigError", error.to_string())
+    }
+}
+
+/// The same for a pod's sandbox and all its containers.
+#[derive(Debug, Clone, Default)]
+pub struct Isolation {
+    /// Of the pod's RuntimeClass; empty for the runtime's own choice.
+    pub handler: String,
+    pub users: cri::UserNamespace,
+    /// What the handler can do.
+    pub features: HandlerFeatures,
+}
+
+/// Why a pod's RuntimeClass, hostname or user namespace cannot be applied, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub enum SandboxError {
+    #[error("runtimeclass.node.k8s.io \"{0}\" not found")]
+    RuntimeClassNotFound(String),
+    #[error("failed to lookup RuntimeClass {name}: {}", api::message(source))]
+    RuntimeClassLookup {
+        name: String,
+        source: Box<kube::Error>,
+    },
+    #[error("{}", no_user_namespaces(.0))]
+    NoUserNamespaces(String),
+    #[error(
+        "{}: the handler \"{handler}\" is not known",
+        no_user_namespaces(handler)
+    )]
+    UnknownHandler { handler: String },
+    #[error("failed to construct FQDN from pod hostname and cluster domain, FQDN {0} is too long (64 characters is the max, {length} characters requested)", length = .0.len())]
+    FqdnTooLong(String),
+    #[error(transparent)]
+    UserIds(#[from] user_ids::AllocateError),
+}
+
+fn no_user_namespaces(handler: &str) -> String {
+    let who = match handler {
+        "" => "runtime".to_string(),
+        _ => format!("RuntimeClass handler \"{handler}\""),
+    };
+    format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces")
+}

@@ -1,0 +1,184 @@
+//! Variables from a file in one of the pod's volumes (`fileKeyRef`, KEP-3721): lines of `NAME='value'`, as a shell reads them.
+//!
+//! The pod writes that file, so it may be a link, a pipe or endless; and no error shows what it holds.
+//!
+//! Upstream: `pkg/kubelet/util/env`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use k8s_openapi::api::core::v1::FileKeySelector;
+use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
+
+/// Bytes of a file that are read.
+const MAX_BYTES: u64 = 1 << 20;
+const BLANKS: [char; 2] = [' ', '\t'];
+
+#[derive(Debug, thiserror::Error)]
+pub enum EnvFileError {
+    #[error("cannot find the volume {0:?} referenced by FileKeyRef")]
+    Volume(String),
+    #[error("couldn't parse env file {0:?}: {1}")]
+    Read(String, #[source] io::Error),
+    #[error("couldn't parse env file {path:?}: line {line}: {why}")]
+    Syntax {
+        path: String,
+        line: usize,
+        why: &'static str,
+    },
+    #[error("environment variable key {key:?} not found in file {path:?}")]
+    Missing { key: String, path: String },
+}
+
+/// The variable's value; none if it is optional and file or key are missing. An empty value counts as missing, as for the kubelet.
+pub(super) fn value(
+    selector: &FileKeySelector,
+    volumes: &BTreeMap<String, PathBuf>,
+) -> Result<Option<String>, EnvFileError> {
+    let (key, path) = (selector.key.clone(), selector.path.clone());
+    let volume = volumes.get(&selector.volume_name);
+    let volume = volume.ok_or_else(|| EnvFileError::Volume(selector.volume_name.clone()))?;
+    let optional = selector.optional == Some(true);
+    let text = match read(volume, &path) {
+        Err(error) if optional && error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(EnvFileError::Read(path, error)),
+        Ok(text) => text,
+    };
+    match find(&text, &key) {
+        Err((line, why)) => Err(EnvFileError::Syntax { path, line, why }),
+        Ok(value) if !value.is_empty() => Ok(Some(value)),
+        Ok(_) if optional => Ok(None),
+        Ok(_) => Err(EnvFileError::Missing { key, path }),
+    }
+}
+
+/// Links are resolved as if the volume were the root.
+fn read(volume: &Path, path: &str) -> io::Result<String> {
+    let root = open(volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    // Only looked at first: to open a device or a pipe may block, or have effects.
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let found = File::from(openat2(root, path, flags, Mode::empty(), resolve)?);
+    if !found.metadata()?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let number = std::os::fd::AsRawFd::as_raw_fd(&found);
+    let mut bytes = Vec::new();
+    let file = File::open(format!("/proc/self/fd/{number}"))?;
+    file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    match bytes.len() as u64 > MAX_BYTES {
+        true => Err(io::Error::other("larger than 1 MiB")),
+        false => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}
+
+/// The first value of `key`, or nothing; or the line before it that is wrong, and why.
+fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
+    let mut lines = text.lines().zip(1..);
+    while let Some((line, number)) = lines.next() {
+        let line = line.trim_start_matches(BLANKS);
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let (name, rest) = line.split_once('=').ok_or((number, "missing '='"))?;
+        if name.is_empty() || name.ends_with(BLANKS) {
+            return Err((number, "a name must stand directly before '='"));
+        }
+        let value = match rest.starts_with(BLANKS) {
+            // So it is for a shell.
+            true => String::new(),
+            false => {
+                quoted(rest, lines.by_ref().map(|(line, _)| line)).map_err(|why| (number, why))?
+            }
+        };
+        if name == key {
+            return Ok(value);
+        }
+    }
+    Ok(String::new())
+}
+
+/// A value in single quotes that begins with `first` and may go on in further lines.
+fn quoted<'a>(
+    first: &'a str,
+    further: impl Iterator<Item = &'a str>,
+) -> Result<String, &'static str> {
+    let first = first.strip_prefix('\'');
+    let first = first.ok_or("value must be enclosed in single quotes")?;
+    let mut value = String::new();
+    for line in std::iter::once(first).chain(further) {
+        let Some((last, after)) = line.split_once('\'') else {
+            value.extend([line, "\n"]);
+            continue;
+        };
+        let after = after.trim_start_matches(BLANKS);
+        return match after.is_empty() || after.starts_with('#') {
+            true => Ok(value + last),
+            false => Err("unexpected content after closing quote"),
+        };
+    }
+    Err("unclosed single quote")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_syntax_is_the_kubelets() {
+        for (text, expected) in [
+            ("# note\n\n  A='1' # one\nA='2'", Ok("1")),
+            (
+                "B='x\nA=y'\r\nA='$B \\n\n\"two\"'\r\n",
+                Ok("$B \\n\n\"two\""),
+            ),
+            ("B='1'", Ok("")),
+            ("A= '1'", Ok("")),
+            ("A='1'\nbroken", Ok("1")),
+            ("B='1'\nbroken", Err(2)),
+            ("A=1", Err(1)),
+            ("A ='1'", Err(1)),
+            ("='1'", Err(1)),
+            ("A='1'x", Err(1)),
+            ("\nA='1\n", Err(2)),
+        ] {
+            let found = find(text, "A").map_err(|(line, _)| line);
+            assert_eq!(found, expected.map(str::to_owned), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_regular_files_inside_the_volume_are_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let (volume, outside) = (directory.path().join("v"), directory.path().join("outside"));
+        std::fs::create_dir(&volume).unwrap();
+        std::fs::write(&outside, "A='of the node'").unwrap();
+        std::fs::write(volume.join("env"), "A='1'").unwrap();
+        std::os::unix::fs::symlink(&outside, volume.join("absolute")).unwrap();
+        std::os::unix::fs::symlink("../outside", volume.join("relative")).unwrap();
+        nix::unistd::mkfifo(&volume.join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let volumes = [("v".to_owned(), volume)].into();
+        let ask = |path: &str, key: &str, optional| {
+            let selector = FileKeySelector {
+                volume_name: "v".into(),
+                path: path.into(),
+                key: key.into(),
+                optional: Some(optional),
+            };
+            value(&selector, &volumes).ok()
+        };
+        assert_eq!(ask("env", "A", false), Some(Some("1".into())));
+        for (path, key) in [
+            ("env", "B"),
+            ("none", "A"),
+            ("absolute", "A"),
+            ("relative", "A"),
+        ] {
+            assert_eq!(ask(path, key, false), None, "{path}");
+            assert_eq!(ask(path, key, true), Some(None), "{path}");
+        }
+        assert_eq!(ask("pipe", "A", true), None);
+    }
+}

@@ -1,0 +1,70 @@
+//! `$(VAR)` references in commands, arguments and environment, as Kubernetes defines them. Pure.
+//!
+//! Upstream: `third_party/forked/golang/expansion`.
+
+use k8s_openapi::api::core::v1::Container;
+
+/// Linux starts no program with more than this in its environment and arguments.
+pub(super) const MAX_BYTES: usize = 6 << 20;
+
+/// Replaces each `$(NAME)` that `lookup` knows; an unknown one stays, and `$$` is a literal `$`. Nothing is replaced once the
+/// result is longer than [`MAX_BYTES`].
+pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(at) = rest.find('$').filter(|_| out.len() <= MAX_BYTES) {
+        out.push_str(&rest[..at]);
+        let after = &rest[at + 1..];
+        if let Some(tail) = after.strip_prefix('$') {
+            out.push('$');
+            rest = tail;
+        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|t| t.split_once(')')) {
+            match lookup(name) {
+                Some(value) => out.push_str(&value),
+                None => out.push_str(&format!("$({name})")),
+            }
+            rest = tail;
+        } else {
+            out.push('$');
+            rest = after;
+        }
+    }
+    out.push_str(rest);
+    out
+}
+
+/// Expands with the literal values in the container's spec, as for exec probes. A variable with `valueFrom` is empty.
+pub(crate) fn expand_static(text: &str, container: &Container) -> String {
+    expand(text, |name| {
+        let variable = container.env.iter().flatten().rfind(|v| v.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn references() {
+        let check = |text: &str, expect: &str| {
+            assert_eq!(
+                expand(text, |n| (n == "A").then(|| "1".to_string())),
+                expect,
+                "{text}"
+            );
+        };
+        check("$(A)-$(B)", "1-$(B)");
+        check("$$(A) $A $", "$(A) $A $");
+        check("$(A", "$(A");
+        check("a$$$(A)", "a$1");
+    }
+
+    #[test]
+    fn probes_see_the_literal_values() {
+        let env = serde_json::json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "B", "valueFrom": {}}]);
+        let container =
+            serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
+        assert_eq!(expand_static("$(A)/$(B)/$(C)", &container), "2//$(C)");
+    }
+}

@@ -1,0 +1,154 @@
+//! Host UID and GID ranges for pods with a user namespace (`hostUsers: false`): a range for each, no two the same at a time,
+//! kept beside the pod's volumes over a restart of the agent, as the kubelet keeps them.
+//!
+//! Upstream: `pkg/kubelet/userns`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use k8s_cri::v1 as cri;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// Ids of one pod. The node's own users are in the first range, which no pod gets.
+const LENGTH: u32 = 1 << 16;
+const FILE_NAME: &str = "userns";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Mapping {
+    host_id: u32,
+    container_id: u32,
+    length: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Mappings {
+    uid_mappings: Vec<Mapping>,
+    gid_mappings: Vec<Mapping>,
+}
+
+impl Mappings {
+    fn starting_at(host_id: u32) -> Mappings {
+        let one = Mapping {
+            host_id,
+            container_id: 0,
+            length: LENGTH,
+        };
+        Mappings {
+            uid_mappings: vec![one.clone()],
+            gid_mappings: vec![one],
+        }
+    }
+
+    /// The first id, of mappings that this agent can have written.
+    fn first(&self) -> Option<u32> {
+        let first = self.uid_mappings.first()?.host_id;
+        let good = first >= LENGTH && first.is_multiple_of(LENGTH);
+        (good && *self == Mappings::starting_at(first)).then_some(first)
+    }
+}
+
+/// Why a pod got no range, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub enum AllocateError {
+    #[error("could not find an empty slot to allocate a user namespace")]
+    Exhausted,
+    #[error("create user namespace: {0}")]
+    Write(#[source] std::io::Error),
+}
+
+/// The ranges in use.
+pub struct UserIds {
+    pods_dir: PathBuf,
+    /// First ids, by pod.
+    used: Mutex<BTreeMap<String, u32>>,
+}
+
+/// The users of the node itself.
+pub(crate) fn of_node() -> cri::UserNamespace {
+    cri::UserNamespace {
+        mode: cri::NamespaceMode::Node.into(),
+        ..Default::default()
+    }
+}
+
+impl UserIds {
+    /// Ranges of pods with a directory below `pods_dir`; those of an earlier run of the agent are still theirs.
+    pub fn new(pods_dir: &Path) -> UserIds {
+        let entries = std::fs::read_dir(pods_dir).into_iter().flatten().flatten();
+        let restored = entries.filter_map(|entry| {
+            let text = std::fs::read(entry.path().join(FILE_NAME)).ok()?;
+            let mappings: Mappings = serde_json::from_slice(&text).ok()?;
+            Some((entry.file_name().into_string().ok()?, mappings.first()?))
+        });
+        UserIds {
+            used: Mutex::new(restored.collect()),
+            pods_dir: pods_dir.to_path_buf(),
+        }
+    }
+
+    /// The pod's range: the one it has, or a free one.
+    pub(crate) fn allocate(&self, uid: &str) -> Result<cri::UserNamespace, AllocateError> {
+        let mut used = self.used.lock();
+        let first = match used.get(uid) {
+            Some(first) => *first,
+            None => {
+                let first = (1..=u32::MAX / LENGTH)
+                    .map(|range| range * LENGTH)
+                    .find(|first| !used.values().any(|taken| taken == first))
+                    .ok_or(AllocateError::Exhausted)?;
+                write_mappings(&self.pods_dir.join(uid), &Mappings::starting_at(first))
+                    .map_err(AllocateError::Write)?;
+                used.insert(uid.into(), first);
+                first
+            }
+        };
+        let ids = vec![cri::IdMapping {
+            host_id: first,
+            container_id: 0,
+            length: LENGTH,
+        }];
+        Ok(cri::UserNamespace {
+            mode: cri::NamespaceMode::Pod.into(),
+            uids: ids.clone(),
+            gids: ids,
+        })
+    }
+
+    /// Nothing of the pod is left: another may have its range.
+    pub fn release(&self, uid: &str) {
+        self.used.lock().remove(uid);
+    }
+}
+
+/// On the disk before the pod runs: after a loss of power another pod would get the same ids.
+fn write_mappings(directory: &Path, mappings: &Mappings) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(mappings)?);
+    Ok(atomic_file::write(&path, text, 0o644)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_have_ids_of_their_own_and_keep_them() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let first = |ids: &UserIds, uid: &str| {
+            let found = ids.allocate(uid).expect("a range");
+            assert_eq!(found.uids, found.gids);
+            found.uids[0].host_id
+        };
+        let ids = UserIds::new(directory.path());
+        let both = [first(&ids, "a"), first(&ids, "b")];
+        assert_eq!(both, [LENGTH, 2 * LENGTH], "never those of the node");
+        let restarted = UserIds::new(directory.path());
+        assert_eq!(first(&restarted, "c"), 3 * LENGTH);
+        assert_eq!(first(&restarted, "b"), 2 * LENGTH);
+        restarted.release("a");
+        assert_eq!(first(&restarted, "d"), LENGTH);
+    }
+}

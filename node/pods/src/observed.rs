@@ -1,0 +1,235 @@
+//! What is known of a pod besides its spec: the runtime's sandboxes and containers, probe results, backoff.
+//!
+//! It is the second input of `decide` and `status`. It must not know how any of it was found out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use k8s_cri::v1 as cri;
+use k8s_openapi::jiff;
+use node_core::backoff::Backoff;
+use node_core::labels;
+use node_core::termination::Disruption;
+use node_core::waiting::Waiting;
+use node_resources::allocation::Resources;
+use serde::{Deserialize, Serialize};
+
+/// On containers, in the runtime: the number of restarts of all containers before this one was created.
+pub(crate) const POD_RESTARTS: &str = "io.xebec.container.podRestarts";
+
+/// A container's state in the runtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Created,
+    Running,
+    Exited,
+    Unknown,
+}
+
+/// One sandbox of the pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sandbox {
+    pub id: String,
+    pub(crate) attempt: u32,
+    pub ready: bool,
+    pub host_network: bool,
+    pub(crate) ips: Vec<String>,
+    pub created_at: i64,
+}
+
+/// One container of the pod, running or dead.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Container {
+    pub id: String,
+    pub(crate) sandbox_id: String,
+    pub name: String,
+    pub image: String,
+    pub(crate) image_id: String,
+    pub state: State,
+    pub created_at: i64,
+    pub(crate) started_at: i64,
+    pub(crate) finished_at: i64,
+    pub exit_code: i32,
+    pub reason: String,
+    pub message: String,
+    pub(crate) restart_count: u32,
+    /// How often all containers of the pod had been restarted together when this one was created.
+    pub(crate) pod_restarts: u32,
+    pub hash: String,
+    pub log_path: String,
+}
+
+/// A time of the runtime (nanoseconds since 1970; 0 for never).
+pub fn timestamp(nanoseconds: i64) -> Option<Timestamp> {
+    (nanoseconds > 0)
+        .then(|| Timestamp::from_nanosecond(nanoseconds.into()).ok())
+        .flatten()
+}
+
+impl Container {
+    pub(crate) fn from_cri(status: &cri::ContainerStatus, sandbox_id: &str) -> Container {
+        let annotation = |key: &str| status.annotations.get(key).cloned().unwrap_or_default();
+        Container {
+            id: status.id.clone(),
+            sandbox_id: sandbox_id.to_string(),
+            name: status
+                .labels
+                .get(labels::CONTAINER_NAME)
+                .cloned()
+                .unwrap_or_default(),
+            image: status
+                .image
+                .as_ref()
+                .map(|i| i.image.clone())
+                .unwrap_or_default(),
+            image_id: status.image_ref.clone(),
+            state: match status.state() {
+                cri::ContainerState::ContainerCreated => State::Created,
+                cri::ContainerState::ContainerRunning => State::Running,
+                cri::ContainerState::ContainerExited => State::Exited,
+                cri::ContainerState::ContainerUnknown => State::Unknown,
+            },
+            created_at: status.created_at,
+            started_at: status.started_at,
+            finished_at: status.finished_at,
+            exit_code: status.exit_code,
+            reason: status.reason.clone(),
+            message: status.message.clone(),
+            restart_count: annotation(labels::RESTART_COUNT).parse().unwrap_or(0),
+            pod_restarts: annotation(POD_RESTARTS).parse().unwrap_or(0),
+            hash: annotation(labels::CONTAINER_HASH),
+            log_path: status.log_path.clone(),
+        }
+    }
+
+    pub(crate) fn finished(&self) -> Timestamp {
+        timestamp(self.finished_at)
+            .or_else(|| timestamp(self.created_at))
+            .unwrap_or_default()
+    }
+
+    pub fn failed(&self) -> bool {
+        self.state == State::Exited && self.exit_code != 0
+    }
+
+    pub(crate) fn succeeded(&self) -> bool {
+        self.state == State::Exited && self.exit_code == 0
+    }
+}
+
+/// What probes have found out about one running container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ProbeResults {
+    /// The startup probe: None until it has decided.
+    pub startup: Option<bool>,
+    /// The liveness probe: None until it has decided.
+    pub liveness: Option<bool>,
+    /// The readiness probe: None until it has decided.
+    pub readiness: Option<bool>,
+}
+
+/// How far a change of the pod's resources has come (KEP-1287).
+#[derive(Debug, Clone, Default)]
+pub struct Resize {
+    /// The resources last sent to the runtime.
+    pub(crate) actuated: Resources,
+    /// Why the spec's resources are not the pod's: `Deferred` or `Infeasible`.
+    pub pending: Option<Waiting>,
+    /// Generation of the spec whose resources are being set.
+    pub(crate) in_progress: Option<i64>,
+    /// Why they could not be set at the last try.
+    pub error: Option<String>,
+}
+
+/// What the worker has begun with containers and the runtime does not record, by container id.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Intents {
+    /// Killed for a change in their spec: they restart at once, whatever the restart policy.
+    pub(crate) replaced: BTreeSet<String>,
+    /// Killed for a failed probe, a dead sandbox or a shutdown: they restart whatever their exit code.
+    pub(crate) interrupted: BTreeSet<String>,
+    /// Their postStart hook has not succeeded yet.
+    pub(crate) post_start: BTreeSet<String>,
+}
+
+/// All that is known of a pod besides its spec.
+#[derive(Debug, Clone, Default)]
+pub struct Observed {
+    /// Newest first.
+    pub sandboxes: Vec<Sandbox>,
+    /// Newest first.
+    pub containers: Vec<Container>,
+    /// By container id.
+    pub probes: BTreeMap<String, ProbeResults>,
+    /// Backoff of crashed containers, by container name.
+    pub backoff: BTreeMap<String, Backoff>,
+    /// Why the last start of a container did not come to pass, by container name.
+    pub waiting: BTreeMap<String, Waiting>,
+    pub resize: Resize,
+    pub(crate) intents: Intents,
+    /// How often all containers were restarted together, a restart that is under way included.
+    pub(crate) pod_restarts: u32,
+    /// Ids of sandboxes that this worker has stopped. One that died by itself still has its address.
+    pub stopped: BTreeSet<String>,
+    /// Whether its runtime makes read-only what is mounted below a read-only volume.
+    pub recursive_read_only: bool,
+    /// A driver has yet to unprepare its claims: it has no final phase before.
+    pub(crate) holds_devices: bool,
+    /// The pod is terminating for good (deadline, deletion); nothing is started any more.
+    pub(crate) terminating: bool,
+    /// The pod has ended: nothing of it runs any more.
+    pub(crate) finished: bool,
+    /// Reason and message of a pod that the agent itself failed, as `DeadlineExceeded`.
+    pub failure: Option<Waiting>,
+    /// The condition `DisruptionTarget` that comes with that failure.
+    pub(crate) disruption: Option<Disruption>,
+}
+
+impl Observed {
+    /// Whether the container runs, and its postStart hook has yet to succeed.
+    pub(crate) fn awaits_hook(&self, container: &Container) -> bool {
+        container.state == State::Running && self.intents.post_start.contains(&container.id)
+    }
+
+    /// Whether the container ended only to be replaced.
+    pub(crate) fn is_replaced(&self, container: &Container) -> bool {
+        self.intents.replaced.contains(&container.id) || self.is_before_restart(container)
+    }
+
+    /// Whether the agent has killed the container in order to start it again.
+    pub(crate) fn has_successor(&self, container: &Container) -> bool {
+        self.is_replaced(container) || self.intents.interrupted.contains(&container.id)
+    }
+
+    /// Whether all containers were restarted since this one was created.
+    pub(crate) fn is_before_restart(&self, container: &Container) -> bool {
+        container.pod_restarts < self.pod_restarts
+    }
+
+    /// The newest container of that name.
+    pub fn latest(&self, name: &str) -> Option<&Container> {
+        self.containers.iter().find(|c| c.name == name)
+    }
+
+    /// The container of that name that ended before the newest one.
+    pub fn previous(&self, name: &str) -> Option<&Container> {
+        self.containers.iter().filter(|c| c.name == name).nth(1)
+    }
+
+    /// The sandbox that containers run in, if it is ready.
+    pub(crate) fn ready_sandbox(&self) -> Option<&Sandbox> {
+        self.sandboxes.first().filter(|s| s.ready)
+    }
+
+    /// Containers that may hold a process.
+    pub fn running(&self) -> impl Iterator<Item = &Container> {
+        self.containers
+            .iter()
+            .filter(|c| matches!(c.state, State::Running | State::Unknown))
+    }
+
+    pub fn probe(&self, container: &Container) -> ProbeResults {
+        self.probes.get(&container.id).copied().unwrap_or_default()
+    }
+}

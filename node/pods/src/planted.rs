@@ -1,0 +1,30 @@
+//! Faults of earlier releases, which the simulation switches on to show that it finds them. Only test builds contain them.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// A deletion cancels `RunPodSandbox`.
+    CancelledSandbox,
+    /// A volume that cannot be refreshed counts as not mounted.
+    RefreshBlocksStarts,
+    /// The exit code decides whether a container is restarted after a failed probe.
+    ForgottenKill,
+    /// `$(VAR)` in an exec probe stays as it is.
+    UnexpandedProbe,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static PLANTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
+}
+
+impl Fault {
+    #[cfg(test)]
+    pub(crate) fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+
+    #[cfg(not(test))]
+    pub(crate) fn is_planted(self) -> bool {
+        false
+    }
+}

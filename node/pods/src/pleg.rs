@@ -1,0 +1,217 @@
+//! The pod lifecycle event generator: wakes a pod's worker when the pod changes in the runtime.
+//!
+//! containerd's own event service reports every exit. CRI's event stream (KEP-3386) is used for other runtimes only: containerd 1.7
+//! hands each event to one reader, which may be that of an agent that has ended. A runtime with neither is listed every second. A
+//! slow listing goes on in any case, for what no event reports.
+//!
+//! Upstream: `pkg/kubelet/pleg`.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use k8s_cri::v1::{ContainerState, PodSandboxState};
+use node_core::pod_set::PodSet;
+use node_core::{labels, metrics, spec};
+use tokio_util::sync::CancellationToken;
+
+use crate::dispatch::Pods;
+use crate::interfaces::{Runtime, Trigger};
+
+/// How often it is listed beside events.
+const SAFETY_PERIOD: Duration = Duration::from_secs(5);
+/// After an event: CRI's own view may follow a moment later than the event does.
+const RELIST_DELAYS: [Duration; 3] = [
+    Duration::from_millis(20),
+    Duration::from_millis(200),
+    Duration::from_secs(1),
+];
+/// Wait before a broken stream is opened again.
+const REOPEN: Duration = Duration::from_secs(1);
+
+/// The result of a relist.
+struct Relist {
+    changed: bool,
+    /// Ids of containers and sandboxes that have not ended.
+    alive: HashSet<String>,
+}
+
+/// Ids and states of all that is of one pod.
+type Signature = Vec<(String, i32)>;
+
+/// Watches the runtime until `stop`.
+pub async fn run(pods: Arc<Pods>, stop: CancellationToken) {
+    let mut pleg = Pleg {
+        runtime: pods.deps.runtime.clone(),
+        pods,
+        seen: BTreeMap::new(),
+    };
+    tokio::select! {
+        biased;
+        () = pleg.watch_events() => {}
+        () = stop.cancelled() => {}
+    }
+}
+
+struct Pleg {
+    runtime: Arc<dyn Runtime>,
+    pods: Arc<Pods>,
+    seen: BTreeMap<String, Signature>,
+}
+
+impl Pleg {
+    async fn watch_events(&mut self) {
+        loop {
+            let mut events = self.runtime.events();
+            let mut ticks = tokio::time::interval(SAFETY_PERIOD);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    biased;
+                    triggers = events.next() => match triggers {
+                        Some(triggers) => self.relist_until_reflected(&triggers).await,
+                        None => break,
+                    },
+                    _ = ticks.tick() => self.compare().await,
+                }
+            }
+            // Whatever happens until the stream is open again, every worker hears of it with the next listing.
+            self.seen.clear();
+            tokio::time::sleep(REOPEN).await;
+        }
+    }
+
+    /// Lists until the listing shows what the events reported.
+    async fn relist_until_reflected(&mut self, triggers: &[Trigger]) {
+        let mut unknown: Vec<&String> = triggers.iter().flatten().collect();
+        unknown.retain(|id| !self.has_seen(id));
+        for pause in RELIST_DELAYS {
+            tokio::time::sleep(pause).await;
+            if self.list().await.is_some_and(|l| reflects(triggers, &l)) {
+                break;
+            }
+        }
+        // It came and was removed between two listings, so nothing says whose it was.
+        if unknown.iter().any(|id| !self.has_seen(id)) {
+            for pod in self.pods.list() {
+                self.pods.wake(spec::uid(&pod));
+            }
+        }
+    }
+
+    fn has_seen(&self, id: &str) -> bool {
+        self.seen.values().flatten().any(|(seen, _)| seen == id)
+    }
+
+    /// The slow listing. It also finds pods of which the runtime has nothing, and what it has of pods that are gone.
+    async fn compare(&mut self) {
+        if self.list().await.is_none() {
+            return;
+        }
+        let mut left: BTreeSet<&str> = self.seen.keys().map(String::as_str).collect();
+        for pod in self.pods.list() {
+            if !left.remove(spec::uid(&pod)) {
+                self.pods.wake(spec::uid(&pod));
+            }
+        }
+        for uid in left {
+            self.clean_up_orphan(uid).await;
+        }
+    }
+
+    /// A creation that was cancelled may still have succeeded, and a removal may have failed.
+    async fn clean_up_orphan(&self, uid: &str) {
+        let selector = [(labels::POD_UID, uid)];
+        let sandboxes = self.runtime.list_sandboxes(&selector).await;
+        let containers = self.runtime.list_containers(&selector).await;
+        let sandboxes = sandboxes.into_iter().flatten();
+        let containers = containers.into_iter().flatten();
+        let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
+        let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
+        if let Some((labels, annotations)) = all.next() {
+            self.pods.clean_up_orphan(&labels, &annotations);
+        }
+    }
+
+    /// Lists everything once and wakes those that changed.
+    async fn list(&mut self) -> Option<Relist> {
+        let begun = Instant::now();
+        let mut now: BTreeMap<String, Signature> = BTreeMap::new();
+        let (sandboxes, containers) = match tokio::join!(
+            self.runtime.list_sandboxes(&[]),
+            self.runtime.list_containers(&[])
+        ) {
+            (Ok(sandboxes), Ok(containers)) => (sandboxes, containers),
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::debug!(%error, "failed to list the runtime's containers");
+                return None;
+            }
+        };
+        metrics::relisted(begun);
+        let up = sandboxes
+            .iter()
+            .filter(|s| s.state() == PodSandboxState::SandboxReady)
+            .map(|s| &s.id);
+        let running = containers
+            .iter()
+            .filter(|c| c.state() == ContainerState::ContainerRunning)
+            .map(|c| &c.id);
+        let alive = up.chain(running).cloned().collect();
+        let mut add = |labels: &HashMap<String, String>, id: String, state: i32| {
+            if let Some(uid) = labels.get(labels::POD_UID) {
+                now.entry(uid.clone()).or_default().push((id, state));
+            }
+        };
+        sandboxes
+            .into_iter()
+            .for_each(|s| add(&s.labels, s.id, s.state));
+        containers
+            .into_iter()
+            .for_each(|c| add(&c.labels, c.id, c.state));
+        now.values_mut().for_each(|signature| signature.sort());
+        let changed: Vec<&String> = now
+            .iter()
+            .filter(|(uid, signature)| self.seen.get(*uid) != Some(*signature))
+            .map(|(uid, _)| uid)
+            .chain(self.seen.keys().filter(|uid| !now.contains_key(*uid)))
+            .collect();
+        for uid in &changed {
+            self.pods.wake(uid);
+        }
+        let changed = !changed.is_empty();
+        self.seen = now;
+        if changed {
+            self.pods.notify_runtime_change();
+        }
+        Some(Relist { changed, alive })
+    }
+}
+
+/// Whether the listing shows what the events reported. Another change in it does not: a pod that is new to the listing would hide that
+/// its container has ended since.
+fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
+    triggers.iter().all(|reason| match reason {
+        Some(id) => !listed.alive.contains(id),
+        None => listed.changed,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_end_is_answered_when_the_listing_shows_it() {
+        let check = |triggers: &[Trigger], changed, alive: &[&str], expect| {
+            let alive = alive.iter().map(ToString::to_string).collect();
+            let listed = Relist { changed, alive };
+            assert_eq!(reflects(triggers, &listed), expect, "{triggers:?}");
+        };
+        check(&[Some("a".into())], true, &["a"], false);
+        check(&[Some("a".into())], false, &["b"], true);
+        check(&[Some("a".into()), Some("b".into())], true, &["b"], false);
+        check(&[None], false, &[], false);
+        check(&[None], true, &["a"], true);
+    }
+}

@@ -1,0 +1,137 @@
+//! Executes the actions of `decide`.
+//!
+//! Upstream: `SyncPod` in `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
+
+use super::actions::{Action, KillReason};
+use super::kill::Killer;
+use super::restart_all;
+use super::worker::{Interrupted, Worker};
+use crate::planted::Fault;
+
+impl Worker {
+    /// Takes the steps, as far as they can be taken without observing the pod again. True if something has changed.
+    pub(super) async fn effects(
+        &mut self,
+        pod: &Arc<Pod>,
+        steps: Vec<Action>,
+    ) -> Result<bool, Interrupted> {
+        let (runtime, mut acted) = (self.deps.runtime.clone(), false);
+        for step in steps {
+            acted |= match step {
+                Action::CreateSandbox { attempt } => self.create_sandbox(pod, attempt).await?,
+                Action::StopSandbox { id } => {
+                    // The next sandbox must not run beside this one.
+                    if !succeeded("stop the sandbox", runtime.stop_sandbox(&id).await) {
+                        return Ok(acted);
+                    }
+                    self.observed.stopped.insert(id)
+                }
+                Action::RemoveSandbox { id } => {
+                    succeeded("remove the sandbox", runtime.remove_sandbox(&id).await)
+                }
+                Action::RemoveContainer { id } => self.remove_container(pod, &id).await,
+                Action::Kill {
+                    reason: KillReason::Replaced,
+                    ..
+                } => return self.empty_sandbox(pod).await,
+                Action::Kill {
+                    id,
+                    name,
+                    reason,
+                    message,
+                } => {
+                    self.record_kill(pod, &id, &name, reason);
+                    let killer = self.killer(pod, grace(pod, &name, reason));
+                    self.wait(pod, killer.one(&id, &name, &message)).await?
+                }
+                Action::PostStart { id, name } => self.post_start(pod, &id, &name).await?,
+                Action::Resize => self.resize(pod).await,
+                // One at a time, so that the status shows each as soon as it runs; but those that restart together start together.
+                Action::Start { .. } if acted && !restart_all::has_rule(pod) => break,
+                Action::Start {
+                    name,
+                    restart_count,
+                    crashed_at,
+                } => {
+                    self.start(pod, &name, restart_count, crashed_at).await?;
+                    true
+                }
+                Action::Hold { .. } | Action::Finish => false,
+            };
+        }
+        Ok(acted)
+    }
+
+    pub(super) fn killer<'a>(&self, pod: &'a Pod, grace_seconds: i64) -> Killer<'a> {
+        Killer::new(self.deps.clone(), pod, self.pod_ip(pod), grace_seconds)
+    }
+
+    /// Stops all containers of a sandbox that is replaced, as at the pod's end.
+    async fn empty_sandbox(&mut self, pod: &Pod) -> Result<bool, Interrupted> {
+        self.record_interruption(pod);
+        let running: Vec<_> = self.observed.running().cloned().collect();
+        let killer = self.killer(pod, spec::grace_period_seconds(pod));
+        Ok(self.wait(pod, killer.all(&running)).await?.is_empty())
+    }
+
+    /// Records that all running containers are killed before their work is done.
+    pub(super) fn record_interruption(&mut self, pod: &Pod) {
+        let running: Vec<_> = self.observed.running().cloned().collect();
+        for container in running {
+            self.record_kill(pod, &container.id, &container.name, KillReason::Replaced);
+        }
+    }
+
+    /// The restart is decided before the kill: a hung process may well exit with 0 on SIGTERM.
+    fn record_kill(&mut self, pod: &Pod, id: &str, name: &str, reason: KillReason) {
+        let restarts =
+            spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));
+        let intents = &mut self.observed.intents;
+        let is_new = match reason {
+            KillReason::Changed => intents.replaced.insert(id.into()),
+            KillReason::RestartAll => false,
+            KillReason::LivenessProbe if Fault::ForgottenKill.is_planted() => false,
+            _ => restarts && intents.interrupted.insert(id.into()),
+        };
+        if is_new {
+            self.save_intents(pod);
+        }
+    }
+
+    /// Removes a dead container and its log; true if it is gone.
+    pub(super) async fn remove_container(&self, pod: &Pod, id: &str) -> bool {
+        let removed = self.deps.runtime.remove_container(id).await;
+        let container = self.observed.containers.iter().find(|c| c.id == id);
+        if let Some(container) = container.filter(|_| removed.is_ok()) {
+            self.deps.launcher.remove_container_files(pod, container);
+        }
+        succeeded("remove the container", removed)
+    }
+}
+
+fn succeeded(what: &str, result: Result<(), tonic::Status>) -> bool {
+    if let Err(error) = &result {
+        tracing::warn!(%error, "failed to {what}");
+    }
+    result.is_ok()
+}
+
+fn grace(pod: &Pod, name: &str, reason: KillReason) -> i64 {
+    if reason == KillReason::RestartAll {
+        return 0;
+    }
+    let container = spec::container(pod, name);
+    let of_probe = container.and_then(|c| match reason {
+        KillReason::LivenessProbe => c.liveness_probe.as_ref(),
+        KillReason::StartupProbe => c.startup_probe.as_ref(),
+        _ => None,
+    });
+    of_probe
+        .and_then(|p| p.termination_grace_period_seconds)
+        .unwrap_or_else(|| spec::grace_period_seconds(pod))
+}

@@ -1,0 +1,21 @@
+//! Ephemeral containers (KEP-277, `kubectl debug`): added to a pod that runs, started once, never again, and ignored for the
+//! pod's phase and readiness. Pure.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff;
+use node_core::spec::ephemeral::containers;
+
+use super::actions::Action;
+use super::decide::start;
+use crate::observed::{Observed, State};
+
+/// Adds a start for each that never ran: also while init containers are still at work.
+pub(super) fn decide(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<Action>) {
+    for container in containers(pod) {
+        let last = observed.latest(&container.name);
+        if last.is_none_or(|c| c.state == State::Created) {
+            actions.push(start(pod, &container, observed, now));
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Reads a pod's state from the runtime: its sandboxes and containers, newest first. What cannot change any more is asked once.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use node_core::{labels, spec};
+
+use crate::interfaces::Dependencies;
+use crate::observed::{Container, Sandbox, State};
+
+/// The exit code of a container that somebody removed while it ran, as the kubelet's.
+const REMOVED_EXIT_CODE: i32 = 137;
+/// The longest termination message, in bytes, as the kubelet's.
+const MESSAGE_LIMIT: u64 = 4096;
+/// The longest termination message out of a log, in bytes.
+const LOG_MESSAGE_LIMIT: usize = 2048;
+/// The most lines of a log in a termination message.
+const LOG_MESSAGE_LINES: usize = 80;
+
+/// One pod's eyes.
+pub struct Observer {
+    deps: Arc<Dependencies>,
+    uid: String,
+    /// Whether the node's primary address is IPv6: a pod's is of the same family.
+    ipv6_first: bool,
+    /// Dead containers, by id: they do not change.
+    dead: HashMap<String, Container>,
+    /// Sandboxes that were seen with an address, by id: the runtime forgets it when they stop.
+    sandboxes: HashMap<String, Sandbox>,
+    /// The newest container of each name that has run.
+    newest: HashMap<String, Container>,
+}
+
+impl Observer {
+    pub fn new(deps: Arc<Dependencies>, pod: &Pod) -> Observer {
+        Observer {
+            uid: spec::uid(pod).into(),
+            ipv6_first: deps
+                .facts
+                .host_ips
+                .first()
+                .is_some_and(|ip| ip.contains(':')),
+            deps,
+            dead: HashMap::new(),
+            sandboxes: HashMap::new(),
+            newest: HashMap::new(),
+        }
+    }
+
+    /// Sandboxes and containers as they are now.
+    pub(crate) async fn observe(
+        &mut self,
+    ) -> Result<(Vec<Sandbox>, Vec<Container>), tonic::Status> {
+        let is_complete = self.deps.runtime.lists_are_complete();
+        let uid = self.uid.clone();
+        let selector = [(labels::POD_UID, uid.as_str())];
+        let mut listed = self.deps.runtime.list_sandboxes(&selector).await?;
+        // Attempts come before times: the clock may have been set back.
+        listed.sort_by_key(|s| Reverse((s.metadata.as_ref().map(|m| m.attempt), s.created_at)));
+        let mut sandboxes = Vec::with_capacity(listed.len());
+        for item in &listed {
+            sandboxes.push(self.sandbox(item).await?);
+        }
+        let items = self.deps.runtime.list_containers(&selector).await?;
+        let mut containers = Vec::with_capacity(items.len());
+        for item in &items {
+            containers.extend(self.container(item).await?);
+        }
+        if is_complete && self.deps.runtime.lists_are_complete() {
+            add_removed(&mut self.newest, &mut containers, self.deps.clock.now());
+        }
+        containers.sort_by_key(|c| Reverse((c.restart_count, c.created_at)));
+        self.dead.retain(|id, _| items.iter().any(|c| c.id == *id));
+        self.sandboxes
+            .retain(|id, _| listed.iter().any(|s| s.id == *id));
+        Ok((sandboxes, containers))
+    }
+
+    async fn sandbox(&mut self, item: &cri::PodSandbox) -> Result<Sandbox, tonic::Status> {
+        let ready = item.state() == cri::PodSandboxState::SandboxReady;
+        if let Some(cached) = self.sandboxes.get_mut(&item.id) {
+            cached.ready = ready;
+            return Ok(cached.clone());
+        }
+        let status = self
+            .deps
+            .runtime
+            .sandbox_status(&item.id)
+            .await?
+            .unwrap_or_default();
+        let options = status
+            .linux
+            .and_then(|l| l.namespaces)
+            .and_then(|n| n.options);
+        let network = status.network.unwrap_or_default();
+        let further = network.additional_ips.into_iter().map(|p| p.ip);
+        let mut sandbox = Sandbox {
+            id: item.id.clone(),
+            attempt: item.metadata.as_ref().map_or(0, |m| m.attempt),
+            ready,
+            host_network: options.is_some_and(|o| o.network() == cri::NamespaceMode::Node),
+            ips: std::iter::once(network.ip)
+                .chain(further)
+                .filter(|ip| !ip.is_empty())
+                .collect(),
+            created_at: item.created_at,
+        };
+        sandbox
+            .ips
+            .sort_by_key(|ip| ip.contains(':') != self.ipv6_first);
+        if sandbox.host_network || !sandbox.ips.is_empty() {
+            self.sandboxes.insert(item.id.clone(), sandbox.clone());
+        }
+        Ok(sandbox)
+    }
+
+    async fn container(
+        &mut self,
+        item: &cri::Container,
+    ) -> Result<Option<Container>, tonic::Status> {
+        if let Some(cached) = self.dead.get(&item.id) {
+            return Ok(Some(cached.clone()));
+        }
+        let Some(status) = self.deps.runtime.container_status(&item.id).await? else {
+            return Ok(None);
+        };
+        let mut container = Container::from_cri(&status, &item.pod_sandbox_id);
+        if container.state == State::Exited {
+            if let Some(message) = termination_message(&status) {
+                container.message = message;
+            }
+            self.dead.insert(item.id.clone(), container.clone());
+        }
+        Ok(Some(container))
+    }
+}
+
+/// A container that somebody removed from the runtime counts as exited until its successor is there. Otherwise its restart count
+/// would begin again, and one that must not be restarted would run twice.
+fn add_removed(
+    newest: &mut HashMap<String, Container>,
+    listed: &mut Vec<Container>,
+    now: Timestamp,
+) {
+    for container in listed.iter().filter(|c| c.state != State::Created) {
+        let cached = newest.get(&container.name);
+        if cached.is_none_or(|cached| cached.restart_count <= container.restart_count) {
+            newest.insert(container.name.clone(), container.clone());
+        }
+    }
+    for cached in newest.values_mut() {
+        if listed.iter().any(|c| c.id == cached.id) {
+            continue;
+        }
+        if cached.state != State::Exited {
+            cached.state = State::Exited;
+            cached.exit_code = REMOVED_EXIT_CODE;
+            cached.finished_at = i64::try_from(now.as_nanosecond()).unwrap_or_default();
+            cached.reason = "ContainerStatusUnknown".into();
+            cached.message = "The container was removed from the runtime while it ran".into();
+        }
+        listed.push(cached.clone());
+    }
+}
+
+/// What the container wrote down before it ended, or the end of its log if it may stand in.
+fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
+    let message_path = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
+    let mount = status
+        .mounts
+        .iter()
+        .find(|m| m.container_path == *message_path)?;
+    let message = read_limited(Path::new(&mount.host_path));
+    if !message.is_empty() {
+        return Some(message);
+    }
+    let policy = status.annotations.get(labels::TERMINATION_MESSAGE_POLICY)?;
+    (policy == "FallbackToLogsOnError" && status.exit_code != 0).then(|| {
+        node_runtime::logs::tail_text(
+            Path::new(&status.log_path),
+            LOG_MESSAGE_LINES,
+            LOG_MESSAGE_LIMIT,
+        )
+    })
+}
+
+fn read_limited(path: &Path) -> String {
+    use std::io::Read;
+    let mut data = Vec::new();
+    if let Ok(file) = std::fs::File::open(path) {
+        let _ = file.take(MESSAGE_LIMIT).read_to_end(&mut data);
+    }
+    String::from_utf8_lossy(&data).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each listing has the containers `a` as `RESTART_COUNT STATE`; what the pod is seen to have after the last one.
+    fn check(listings: &[&[(u32, State)]], expected: &str) {
+        let (mut newest, mut listed) = (HashMap::new(), Vec::new());
+        for listing in listings {
+            let container = |&(restart_count, state): &(u32, State)| Container {
+                id: format!("{restart_count}"),
+                restart_count,
+                state,
+                ..Container::from_cri(&Default::default(), "s")
+            };
+            listed = listing.iter().map(container).collect();
+            add_removed(&mut newest, &mut listed, Timestamp::UNIX_EPOCH);
+        }
+        let text = |c: &Container| format!("{} {:?} {}", c.id, c.state, c.exit_code);
+        let seen: Vec<String> = listed.iter().map(text).collect();
+        assert_eq!(seen.join(", "), expected);
+    }
+
+    #[test]
+    fn a_removed_container_counts_until_its_successor_has_run() {
+        use State::{Created, Exited, Running};
+        check(&[&[(0, Running)], &[]], "0 Exited 137");
+        check(&[&[(0, Exited)], &[], &[]], "0 Exited 0");
+        check(&[&[(0, Created)], &[]], "");
+        check(&[&[(0, Running)], &[], &[(1, Running)]], "1 Running 0");
+        check(&[&[(0, Running)], &[], &[(0, Running)]], "0 Running 0");
+        let both = [(0, Exited), (1, Running)];
+        check(&[&both, &[(0, Exited)]], "0 Exited 0, 1 Exited 137");
+    }
+}

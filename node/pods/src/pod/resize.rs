@@ -1,0 +1,283 @@
+//! A change of a running pod's resources (KEP-1287): which containers are updated in place, which are restarted, and what is
+//! reported. Pure; `act` does it.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_manager.go`.
+
+mod act;
+
+use std::collections::BTreeMap;
+
+use component_helpers::resource::{Field, Options, pod_total};
+use corev1_helpers::TypedPod;
+use k8s_openapi::api::core::v1::{
+    Container as Spec, Pod, PodCondition, PodStatus, ResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use node_core::error::aggregate;
+use node_core::requirements::{Amounts, amounts, pod_resources};
+use node_core::spec;
+use node_resources::allocation::{POD_LEVEL, inherited_key, pod_level, replaced};
+use serde::Serialize;
+
+use super::actions::{Action, KillReason};
+use super::decide::kill;
+use crate::observed::{Container, Observed, Resize};
+
+/// Condition: the spec's resources are not the pod's yet.
+pub(super) const PENDING: &str = "PodResizePending";
+/// Condition: the pod's new resources are not set for all of its containers yet.
+pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// A container's amounts: where it has no limit, it has that of its pod.
+fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequirements>) -> Amounts {
+    let [mut own, pod] = [own, pod].map(|r| r.map(amounts).unwrap_or_default());
+    if own.limits.cpu == 0 {
+        own.limits.cpu = pod.limits.cpu;
+    }
+    if own.limits.memory == 0 {
+        own.limits.memory = pod.limits.memory;
+    }
+    own
+}
+
+/// What the container shall have and what it has, if they differ.
+fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
+    let desired = effective(container.resources.as_ref(), Some(&pod_level(pod)));
+    let actuated = &observed.resize.actuated;
+    let inherited = actuated.get(&inherited_key(&container.name));
+    // Nothing is known of a container that nobody has changed.
+    let own = actuated.get(&container.name)?;
+    let has = effective(Some(own), inherited.or(actuated.get(POD_LEVEL)));
+    (desired != has).then_some((desired, has))
+}
+
+/// Whether the pod-level resources (KEP-5419) are not those that its cgroup was last given.
+fn is_pod_outdated(pod: &Pod, observed: &Observed) -> bool {
+    let has = observed.resize.actuated.get(POD_LEVEL);
+    has.is_some_and(|has| amounts(has) != amounts(&pod_level(pod)))
+}
+
+/// Adds what brings the pod's cgroup to its pod-level resources: after the running containers, before any that starts.
+pub(super) fn decide_pod(pod: &Pod, observed: &Observed, actions: &mut Vec<Action>) {
+    if is_pod_outdated(pod, observed) && outdated(pod, observed).is_empty() {
+        actions.push(Action::Resize);
+    }
+}
+
+/// Sets what is allocated to the pod as a whole, and what it runs with.
+pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
+    let total = |pod: &Pod, field| {
+        let total = pod_total(&TypedPod::new(pod), field, Options::default()).into_iter();
+        let named = total.map(|(name, amount)| (name, Quantity(amount.to_string())));
+        named.collect::<BTreeMap<_, _>>()
+    };
+    let some = |list: BTreeMap<_, _>| (!list.is_empty()).then_some(list);
+    let actuated = replaced(pod, &observed.resize.actuated);
+    let (cgroup, mut limits) = (pod_resources(&actuated), total(&actuated, Field::Limits));
+    // One container without a limit leaves the pod without.
+    limits.retain(|name, _| match name.as_str() {
+        "cpu" => cgroup.cpu_limit > 0,
+        "memory" => cgroup.memory_limit > 0,
+        _ => true,
+    });
+    status.allocated_resources = some(total(pod, Field::Requests));
+    let resources = ResourceRequirements {
+        requests: some(total(&actuated, Field::Requests)),
+        limits: some(limits),
+        claims: None,
+    };
+    status.resources = Some(resources).filter(|r| *r != ResourceRequirements::default());
+}
+
+/// Whether the container's policy asks for a new process when these resources change.
+fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
+    let changed = |resource: &str| {
+        let of = |a: Amounts| match resource {
+            "cpu" => (a.requests.cpu, a.limits.cpu),
+            _ => (a.requests.memory, a.limits.memory),
+        };
+        of(desired) != of(has)
+    };
+    let mut policies = container.resize_policy.iter().flatten();
+    policies.any(|p| p.restart_policy == "RestartContainer" && changed(&p.resource_name))
+}
+
+/// Adds what brings a running container's resources to what its pod was promised.
+pub(super) fn decide(
+    pod: &Pod,
+    container: &Spec,
+    running: &Container,
+    observed: &Observed,
+    actions: &mut Vec<Action>,
+) {
+    let Some(difference) = difference(pod, container, observed) else {
+        return;
+    };
+    if needs_restart(container, difference) {
+        let message = format!("Container {} resize requires restart", container.name);
+        actions.push(kill(running, KillReason::Changed, message));
+    } else if !actions.contains(&Action::Resize) {
+        actions.push(Action::Resize);
+    }
+}
+
+/// A running container whose resources are not those allocated to it.
+struct Outdated<'a> {
+    container: &'a Spec,
+    id: &'a str,
+    desired: Amounts,
+    has: Amounts,
+}
+
+impl Outdated<'_> {
+    fn needs_restart(&self) -> bool {
+        needs_restart(self.container, (self.desired, self.has))
+    }
+}
+
+/// All such containers, those that get less before those that get more.
+fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
+    let one = |container: &'a Spec| {
+        let (desired, has) = difference(pod, container, observed)?;
+        let running = observed.running().find(|r| r.name == container.name)?;
+        Some(Outdated {
+            container,
+            id: &running.id,
+            desired,
+            has,
+        })
+    };
+    let mut found: Vec<_> = spec::all_containers(pod).filter_map(one).collect();
+    found.sort_by_key(|o| o.desired.limits.exceeds(o.has.limits));
+    found
+}
+
+/// A change of a memory limit, in bytes; 0 for none.
+struct MemoryLimit {
+    limit: i64,
+    before: i64,
+    used: Option<i64>,
+}
+
+impl MemoryLimit {
+    fn shrinks(&self) -> bool {
+        self.limit > 0 && (self.before == 0 || self.limit < self.before)
+    }
+}
+
+/// Why a resize was not applied, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum ResizeError {
+    #[error("unable to read memory usage for pod \"{pod}\"")]
+    Stats { pod: String, source: tonic::Status },
+    #[error("cannot decrease memory limits: {}", aggregate(.0))]
+    Memory(Vec<MemoryError>),
+    #[error("{}", .0.message())]
+    Runtime(tonic::Status),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum MemoryError {
+    #[error("attempting to set pod memory limit ({limit}) below current usage ({used})")]
+    Pod { limit: i64, used: i64 },
+    #[error(
+        "attempting to set container \"{name}\" memory limit ({limit}) below current usage ({used})"
+    )]
+    Container { name: String, limit: i64, used: i64 },
+    #[error("missing container \"{0}\" memory usage")]
+    MissingUsage(String),
+}
+
+/// Rejects memory limits that would drop below the current usage.
+fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result<(), ResizeError> {
+    let mut errors = Vec::new();
+    let MemoryLimit { limit, used, .. } = *pod;
+    if let Some(used) = used.filter(|used| pod.shrinks() && *used >= limit) {
+        errors.push(MemoryError::Pod { limit, used });
+    }
+    for (name, one) in containers.iter().filter(|(_, one)| one.shrinks()) {
+        let (name, limit) = ((*name).to_string(), one.limit);
+        match one.used {
+            None => errors.push(MemoryError::MissingUsage(name)),
+            Some(used) if used >= limit => {
+                errors.push(MemoryError::Container { name, limit, used })
+            }
+            Some(_) => {}
+        }
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(ResizeError::Memory(errors)),
+    }
+}
+
+/// The conditions that report a resize; none when there is none.
+pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCondition> {
+    let condition = |type_: &str, reason: Option<&str>, message: Option<&str>, generation| {
+        let owned = |text: Option<&str>| text.map(str::to_string);
+        PodCondition {
+            type_: type_.into(),
+            status: "True".into(),
+            reason: owned(reason),
+            message: owned(message),
+            observed_generation: generation,
+            ..Default::default()
+        }
+    };
+    let pending = resize
+        .pending
+        .as_ref()
+        .map(|w| condition(PENDING, Some(&w.reason), Some(&w.message), generation));
+    let in_progress = resize.in_progress.map(|since| {
+        let error = resize.error.as_deref();
+        condition(IN_PROGRESS, error.map(|_| "Error"), error, Some(since))
+    });
+    pending.into_iter().chain(in_progress).collect()
+}
+
+/// What an event about a resize says of the pod.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    init_containers: Vec<ContainerResources<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    containers: Vec<ContainerResources<'a>>,
+    generation: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct ContainerResources<'a> {
+    name: &'a str,
+    resources: ResourceRequirements,
+}
+
+fn named(containers: &[Spec]) -> Vec<ContainerResources<'_>> {
+    let mut found = Vec::new();
+    for container in containers {
+        found.push(ContainerResources {
+            name: &container.name,
+            resources: container.resources.clone().unwrap_or_default(),
+        });
+    }
+    found
+}
+
+/// An event's text: what happened, then the resources as JSON.
+fn event(what: &str, pod: &Pod, generation: i64, error: Option<&str>) -> String {
+    let summary = Summary {
+        init_containers: named(spec::init_containers(pod)),
+        containers: named(spec::containers(pod)),
+        generation,
+        error,
+    };
+    match serde_json::to_string(&summary) {
+        Ok(text) => format!("{what}: {text}"),
+        Err(_) => what.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! The restart rule `RestartAllContainers` (KEP-5532): a container's exit runs the pod again from its first init container, in the
+//! same sandbox. Pure.
+//!
+//! Each container carries the number of such restarts that came before it. One with a lower number than the pod's is killed and
+//! replaced. The kubelet removes the containers instead; here their last states and logs stay, and so does the backoff.
+//!
+//! Upstream: `ShouldAllContainersRestart` in `pkg/kubelet/container/helpers.go`.
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
+
+use super::actions::{Action, KillReason};
+use super::decide::kill;
+use crate::observed::{Container, Observed, State};
+
+/// The pod's condition.
+pub(super) const CONDITION: &str = "AllContainersRestarting";
+/// Why a container waits.
+pub(super) const REASON: &str = "RestartingAllContainers";
+
+const ACTION: &str = "RestartAllContainers";
+
+/// Whether any container has such a rule.
+pub(super) fn has_rule(pod: &Pod) -> bool {
+    let mut rules = spec::all_containers(pod).flat_map(|c| c.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == ACTION)
+}
+
+/// Whether the container's exit asks for a restart of all.
+pub(super) fn is_trigger(pod: &Pod, container: &Container) -> bool {
+    let rule = |own| spec::restart_rule(own, container.exit_code);
+    container.state == State::Exited
+        && spec::container(pod, &container.name).and_then(rule) == Some(ACTION)
+}
+
+/// The newest container of each name, without ephemeral ones.
+fn latest<'a>(pod: &'a Pod, observed: &'a Observed) -> impl Iterator<Item = &'a Container> {
+    spec::all_containers(pod).filter_map(|c| observed.latest(&c.name))
+}
+
+/// How often all containers were restarted, a restart that is due included.
+pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
+    let after = |c: &Container| {
+        let is_due = is_trigger(pod, c) && !observed.intents.replaced.contains(&c.id);
+        c.pod_restarts.saturating_add(is_due.into())
+    };
+    latest(pod, observed).map(after).max().unwrap_or(0)
+}
+
+/// Kills what still runs from before the restart, the last container first.
+pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
+    let is_left = |c: &&Container| {
+        observed.is_before_restart(c) && matches!(c.state, State::Running | State::Unknown)
+    };
+    let message = |c: &Container| format!("Container {} is restarted with all others", c.name);
+    let left = latest(pod, observed).filter(is_left);
+    let mut kills: Vec<Action> = left
+        .map(|c| kill(c, KillReason::RestartAll, message(c)))
+        .collect();
+    kills.reverse();
+    kills
+}
+
+/// Whether a restart is due, and its first container not created yet.
+pub(super) fn is_restarting(pod: &Pod, observed: &Observed) -> bool {
+    observed.pod_restarts > 0 && latest(pod, observed).all(|c| observed.is_before_restart(c))
+}

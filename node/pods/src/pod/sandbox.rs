@@ -1,0 +1,72 @@
+//! Creates a pod's sandbox, after its devices and its cgroup.
+//!
+//! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_sandbox.go`.
+
+use k8s_openapi::api::core::v1::Pod;
+use node_runtime::cri::describe;
+
+use super::worker::{Interrupted, Worker};
+use crate::interfaces::{Isolation, SandboxError};
+use crate::planted::Fault;
+
+impl Worker {
+    /// How the pod is isolated, or why it cannot be: then nothing of it may start.
+    pub(super) async fn isolate(
+        &mut self,
+        pod: &Pod,
+    ) -> Result<Result<Isolation, SandboxError>, Interrupted> {
+        if let Some(known) = &self.isolation {
+            return Ok(Ok(known.clone()));
+        }
+        let launcher = self.deps.launcher.clone();
+        let found = self.wait(pod, launcher.isolation(pod)).await?;
+        if let Ok(isolation) = &found {
+            self.observed.recursive_read_only = isolation.features.recursive_read_only;
+            self.isolation = Some(isolation.clone());
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn create_sandbox(
+        &mut self,
+        pod: &Pod,
+        attempt: u32,
+    ) -> Result<bool, Interrupted> {
+        let deps = self.deps.clone();
+        if !self.prepare_devices(pod).await? {
+            return Ok(false);
+        }
+        if attempt > 0 {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            deps.recorder.normal(pod, None, "SandboxChanged", message);
+        }
+        let isolation = match self.isolate(pod).await? {
+            Ok(isolation) => isolation,
+            Err(error) => return Ok(self.no_sandbox(pod, &error.to_string())),
+        };
+        if let Err(status) = self.wait(pod, deps.runtime.ready()).await? {
+            return Ok(self.no_sandbox(pod, &describe(&status)));
+        }
+        deps.resources.create_cgroup(pod).await;
+        let config = deps.launcher.prepare_sandbox(pod, attempt, &isolation);
+        let created = deps.runtime.run_sandbox(config, isolation.handler);
+        let created = match Fault::CancelledSandbox.is_planted() {
+            true => self.wait(pod, created).await?,
+            false => created.await,
+        };
+        if let Err(status) = created {
+            return Ok(self.no_sandbox(pod, &describe(&status)));
+        }
+        // A sandbox that dies at once, or gets no address, is not replaced without a delay either.
+        self.sandbox_retry.postpone(deps.clock.now());
+        Ok(true)
+    }
+
+    fn no_sandbox(&mut self, pod: &Pod, why: &str) -> bool {
+        let message = format!("Failed to create pod sandbox: {why}");
+        let recorder = &self.deps.recorder;
+        recorder.warning(pod, None, "FailedCreatePodSandBox", message);
+        self.sandbox_retry.postpone(self.deps.clock.now());
+        false
+    }
+}

@@ -1,0 +1,340 @@
+//! Writes one pod's status to the API: only what changed, the latest only, again until it is accepted, and again when
+//! somebody else changes it. The node lifecycle controller marks pods not ready, and a restore brings old statuses back.
+//!
+//! Upstream: `pkg/kubelet/status/status_manager.go`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
+use node_core::{metrics, spec};
+use serde_json::{Map, Value, json};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
+
+use super::conditions::{BY_KUBELET, DISRUPTION_TARGET, KUBELET_CONDITIONS};
+use crate::interfaces::Api;
+
+/// First wait after the API did not take a status.
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+/// The longest wait.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long the watch may take to show a write of our own.
+const WATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// Writes a pod's status without keeping its worker waiting.
+pub struct StatusWriter {
+    latest: watch::Sender<Option<Arc<PodStatus>>>,
+    /// What the API had when the writer started.
+    first: PodStatus,
+    task: AbortOnDropHandle<()>,
+}
+
+impl StatusWriter {
+    /// A writer for `pod`. `object` shows what takes its status in the API: while there is nothing, the status waits.
+    pub fn start(
+        api: Arc<dyn Api>,
+        pod: &Pod,
+        object: watch::Receiver<Option<Arc<Pod>>>,
+    ) -> StatusWriter {
+        let (latest, statuses) = watch::channel(None);
+        let first = pod.status.clone().unwrap_or_default();
+        let task = Task {
+            api,
+            uid: None,
+            written: PodStatus::default(),
+            object,
+            response_version: None,
+        };
+        StatusWriter {
+            latest,
+            first,
+            task: AbortOnDropHandle::new(tokio::spawn(task.run(statuses).in_current_span())),
+        }
+    }
+
+    /// Writes the status soon, unless it is the last one.
+    pub fn write(&self, status: Arc<PodStatus>) {
+        self.latest.send_if_modified(|latest| {
+            if latest.as_ref() == Some(&status) {
+                return false;
+            }
+            for (kind, end) in terminations(latest.as_deref().unwrap_or(&self.first), &status) {
+                let reason = end.reason.as_deref().unwrap_or_default();
+                metrics::container_terminated(kind, end.exit_code, reason);
+            }
+            *latest = Some(status);
+            true
+        });
+    }
+
+    /// Returns when the last status is written, or the pod is gone.
+    pub async fn finish(self) {
+        drop(self.latest);
+        let _ = self.task.await;
+    }
+}
+
+/// The containers that are terminated in `now` and were not `before`, with their types as the kubelet's metrics name them.
+fn terminations<'a>(
+    before: &PodStatus,
+    now: &'a PodStatus,
+) -> Vec<(&'static str, &'a ContainerStateTerminated)> {
+    fn all(status: &PodStatus) -> impl Iterator<Item = (&'static str, &ContainerStatus)> {
+        let lists = [
+            ("init_container", &status.init_container_statuses),
+            ("container", &status.container_statuses),
+            ("ephemeral_container", &status.ephemeral_container_statuses),
+        ];
+        let lists = lists.into_iter();
+        lists.flat_map(|(kind, list)| list.iter().flatten().map(move |one| (kind, one)))
+    }
+    fn end(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+        status.state.as_ref()?.terminated.as_ref()
+    }
+    let had_ended = |name: &str| all(before).any(|(_, old)| old.name == name && end(old).is_some());
+    let fresh = all(now).filter(|(_, one)| !had_ended(&one.name));
+    fresh
+        .filter_map(|(kind, one)| Some((kind, end(one)?)))
+        .collect()
+}
+
+struct Task {
+    api: Arc<dyn Api>,
+    /// Of the object that is written to. A mirror pod that is created again has another.
+    uid: Option<String>,
+    /// What the API has, as far as is known.
+    written: PodStatus,
+    object: watch::Receiver<Option<Arc<Pod>>>,
+    /// The resourceVersion whose status was last taken from `object`.
+    response_version: Option<String>,
+}
+
+impl Task {
+    async fn run(mut self, mut statuses: watch::Receiver<Option<Arc<PodStatus>>>) {
+        let mut retry = FIRST_RETRY;
+        let mut closed = false;
+        let mut accepted = None;
+        loop {
+            if self.follow_object() {
+                accepted = None;
+            }
+            let status = statuses.borrow_and_update().clone();
+            let news = status
+                .as_ref()
+                .filter(|_| status != accepted && self.uid.is_some())
+                .filter(|status| !self.reverts_phase(status))
+                .and_then(|s| patch(&self.written, s));
+            if let Some(patch) = news {
+                if let Err(error) = Box::pin(self.send(patch)).await {
+                    tracing::debug!(%error,  "failed to write the pod's status");
+                    if self.object.has_changed().is_err() {
+                        // Its worker has ended.
+                        return;
+                    }
+                    tokio::select! {
+                        biased;
+                        () = tokio::time::sleep(retry) => {}
+                        changed = statuses.changed(), if !closed => closed = changed.is_err(),
+                    }
+                    retry = (retry * 2).min(MAX_RETRY_DELAY);
+                    continue;
+                }
+                (retry, accepted) = (FIRST_RETRY, status);
+            }
+            // An end without an unseen status means that the last one is written.
+            if closed {
+                return;
+            }
+            tokio::select! {
+                biased;
+                changed = statuses.changed() => if changed.is_err() { return },
+                () = self.changed_by_others() => accepted = None,
+            }
+        }
+    }
+
+    /// Whether the API has another final phase. A mirror pod only shows its static pod, which may run again.
+    fn reverts_phase(&self, status: &PodStatus) -> bool {
+        let object = self.object.borrow();
+        let Some(pod) = object.as_ref().filter(|pod| !spec::is_mirror(pod)) else {
+            return false;
+        };
+        let mut known = pod.status.iter().chain([&self.written]);
+        known.any(|known| {
+            spec::is_terminal_phase(known.phase.as_deref()) && known.phase != status.phase
+        })
+    }
+
+    /// Turns to the object that the API has now; true if that is another one.
+    fn follow_object(&mut self) -> bool {
+        let object = self.object.borrow().clone();
+        let uid = object.as_ref().and_then(|pod| pod.metadata.uid.clone());
+        if uid == self.uid {
+            return false;
+        }
+        self.uid = uid;
+        if let Some(pod) = object {
+            self.written = pod.status.clone().unwrap_or_default();
+            self.response_version = pod.metadata.resource_version.clone();
+        }
+        true
+    }
+
+    /// Returns when the API has another object, or not the status that was written. A pod that others have ended stays ended.
+    async fn changed_by_others(&mut self) {
+        while !self.follow_object() {
+            if self.other_status().is_some() {
+                tokio::time::sleep(WATCH_DELAY).await;
+            }
+            if let Some(theirs) = self.other_status() {
+                (self.response_version, self.written) = theirs;
+                return;
+            }
+            if self.object.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// With the pod's resourceVersion. Each counts once: a watch that stands still must not cause a write every second.
+    fn other_status(&self) -> Option<(Option<String>, PodStatus)> {
+        let pod = self.object.borrow().clone()?;
+        let (version, status) = (&pod.metadata.resource_version, pod.status.as_ref()?);
+        let is_other = *version != self.response_version && *status != self.written;
+        (is_other && !spec::has_ended(&pod)).then(|| (version.clone(), status.clone()))
+    }
+
+    /// An object that is gone is no error.
+    async fn send(&mut self, status: Value) -> Result<(), kube::Error> {
+        let object = self.object.borrow().clone();
+        if let Some(pod) = object.filter(|pod| pod.metadata.uid == self.uid)
+            && let Some(written) = self.api.patch_status(&pod, status).await?
+        {
+            self.written = written;
+        }
+        Ok(())
+    }
+}
+
+/// The strategic merge patch that turns one status into the other, in what the node owns; None if there is nothing to say.
+pub(super) fn patch(from: &PodStatus, to: &PodStatus) -> Option<Value> {
+    let object = |status: &PodStatus| match serde_json::to_value(status) {
+        Ok(Value::Object(map)) => map,
+        _ => Map::new(),
+    };
+    let (old, new) = (object(from), object(to));
+    let mut out = Map::new();
+    for (key, value) in &new {
+        let before = old.get(key);
+        if before == Some(value) {
+            continue;
+        }
+        match key.as_str() {
+            "conditions" => {
+                let changed = changed_conditions(before, value);
+                if !changed.is_empty() {
+                    out.insert(key.clone(), Value::Array(changed));
+                }
+            }
+            "podIPs" | "hostIPs" => {
+                out.insert(key.clone(), Value::Array(replaced_addresses(before, value)));
+            }
+            _ => {
+                out.insert(key.clone(), value.clone());
+            }
+        }
+    }
+    for key in ["reason", "message", "initContainerStatuses"] {
+        if old.contains_key(key) && !new.contains_key(key) {
+            out.insert(key.into(), Value::Null);
+        }
+    }
+    (!out.is_empty()).then_some(Value::Object(out))
+}
+
+fn list(value: Option<&Value>) -> &[Value] {
+    value
+        .and_then(Value::as_array)
+        .map(Vec::as_slice)
+        .unwrap_or_default()
+}
+
+/// A condition's type.
+fn kind(condition: &Value) -> String {
+    let kind = condition.get("type").and_then(Value::as_str);
+    kind.unwrap_or_default().to_string()
+}
+
+fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
+    let is_own = |c: &&Value| {
+        KUBELET_CONDITIONS.contains(&kind(c).as_str())
+            || (kind(c) == DISRUPTION_TARGET && c["reason"] == BY_KUBELET)
+    };
+    let mut changed = Vec::new();
+    for condition in list(Some(now)).iter().filter(is_own) {
+        let old = list(before).iter().find(|c| kind(c) == kind(condition));
+        // The scheduler owns the details of its condition.
+        let same = match old {
+            Some(old) if kind(condition) == "PodScheduled" => ["status", "observedGeneration"]
+                .iter()
+                .all(|f| old.get(f) == condition.get(f)),
+            Some(old) => ["status", "reason", "message", "observedGeneration"]
+                .iter()
+                .all(|f| old.get(f) == condition.get(f)),
+            None => false,
+        };
+        if same {
+            continue;
+        }
+        let mut condition = condition.clone();
+        for field in ["reason", "message"] {
+            if old.is_some_and(|o| o.get(field).is_some()) && condition.get(field).is_none() {
+                condition[field] = Value::Null;
+            }
+        }
+        changed.push(condition);
+    }
+    let gone = list(before).iter().map(kind).filter(|kind| {
+        KUBELET_CONDITIONS.contains(&kind.as_str())
+            && !list(Some(now)).iter().any(|c| self::kind(c) == **kind)
+    });
+    changed.extend(gone.map(|kind| json!({"$patch": "delete", "type": kind})));
+    changed
+}
+
+/// Lists that are merged by address: those that went away are deleted by name.
+fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
+    let mut entries = list(Some(now)).to_vec();
+    let gone = list(before)
+        .iter()
+        .filter(|old| !list(Some(now)).contains(old));
+    entries.extend(gone.map(|old| json!({"$patch": "delete", "ip": old["ip"]})));
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(value: Value) -> PodStatus {
+        serde_json::from_value(value).expect("a status")
+    }
+
+    #[test]
+    fn only_what_changed() {
+        let old = status(
+            json!({"phase": "Pending", "reason": "x", "podIPs": [{"ip": "1.1.1.1"}],
+            "conditions": [{"type": "Ready", "status": "False", "reason": "r"}, {"type": "PodResizePending", "status": "True"}, {"type": "Mine", "status": "True"}]}),
+        );
+        let new = status(json!({"phase": "Running", "podIPs": [{"ip": "2.2.2.2"}],
+            "conditions": [{"type": "Ready", "status": "True"}, {"type": "Mine", "status": "False"}]}));
+        let expect = json!({"conditions": [{"type": "Ready", "status": "True", "reason": null},
+            {"$patch": "delete", "type": "PodResizePending"}], "phase": "Running",
+            "podIPs": [{"ip": "2.2.2.2"}, {"$patch": "delete", "ip": "1.1.1.1"}], "reason": null});
+        let got = patch(&old, &new).expect("a patch");
+        assert_eq!(serde_json::to_value(got).expect("json"), expect);
+        assert_eq!(patch(&new, &new), None);
+    }
+}

@@ -1,0 +1,120 @@
+//! Mounts a pod's volumes and keeps their content current, beside the pod's worker. A volume that was mounted stays usable: a
+//! refresh that fails or hangs is only an Event, and delays no kill and no restart.
+//!
+//! Upstream: `pkg/kubelet/volumemanager`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_volumes::Mounted;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
+
+use crate::interfaces::Dependencies;
+use crate::planted::Fault;
+
+/// The delay after the first failure, and the shortest one between two periodic refreshes.
+const MIN_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// How long a container's start waits for a refresh.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+struct State {
+    /// The number of the last request that was attempted.
+    attempted: u64,
+    mounted: Option<Arc<Mounted>>,
+}
+
+/// Dropping it ends the task, and unmounts nothing.
+pub(super) struct VolumeTask {
+    /// The pod, and the number of the request.
+    requests: watch::Sender<(Arc<Pod>, u64)>,
+    state: watch::Receiver<State>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl VolumeTask {
+    /// `worker` is notified once all volumes are mounted.
+    pub(super) fn start(deps: Arc<Dependencies>, pod: Arc<Pod>, worker: Arc<Notify>) -> VolumeTask {
+        let (requests, requested) = watch::channel((pod, 1));
+        let (sender, state) = watch::channel(State::default());
+        let task = tokio::spawn(run(deps, requested, sender, worker).in_current_span());
+        VolumeTask {
+            requests,
+            state,
+            task: AbortOnDropHandle::new(task),
+        }
+    }
+
+    pub(super) fn mounted(&self) -> Option<Arc<Mounted>> {
+        self.state.borrow().mounted.clone()
+    }
+
+    pub(super) fn has_panicked(&self) -> bool {
+        self.task.is_finished()
+    }
+
+    pub(super) fn refresh(&self, pod: &Arc<Pod>) {
+        self.requests
+            .send_modify(|request| *request = (pod.clone(), request.1 + 1));
+    }
+
+    /// Waits a short time for the last [`Self::refresh`].
+    pub(super) fn refreshed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut state, wanted) = (self.state.clone(), self.requests.borrow().1);
+        async move {
+            let _ = timeout(
+                REFRESH_TIMEOUT,
+                state.wait_for(|state| state.attempted >= wanted),
+            )
+            .await;
+        }
+    }
+
+    /// Returns when the task has ended.
+    pub(super) async fn stop(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
+}
+
+async fn run(
+    deps: Arc<Dependencies>,
+    mut requests: watch::Receiver<(Arc<Pod>, u64)>,
+    state: watch::Sender<State>,
+    worker: Arc<Notify>,
+) {
+    let mut retry = Duration::ZERO;
+    loop {
+        let (pod, number) = requests.borrow_and_update().clone();
+        let delay = match deps.volumes.set_up(&pod).await {
+            Ok(mounted) => {
+                retry = Duration::ZERO;
+                let left = mounted.refresh_at.map(|at| deps.clock.until(at));
+                let is_first = state.borrow().mounted.is_none();
+                state.send_modify(|state| state.mounted = Some(Arc::new(mounted)));
+                if is_first {
+                    worker.notify_one();
+                }
+                left.map_or(Duration::MAX, |left| MIN_DELAY.max(left))
+            }
+            Err(error) => {
+                deps.recorder
+                    .warning(&pod, None, error.reason, error.message);
+                if Fault::RefreshBlocksStarts.is_planted() {
+                    state.send_modify(|state| state.mounted = None);
+                }
+                retry = (retry * 2).clamp(MIN_DELAY, MAX_RETRY_DELAY);
+                retry
+            }
+        };
+        state.send_modify(|state| state.attempted = number);
+        if let Ok(Err(_)) = timeout(delay, requests.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,537 @@
+//! The pod worker: observes, decides, acts, reports the status, and waits for the next trigger.
+//!
+//! All reasons end in the same loop: a new spec, the runtime, probes, a changed ConfigMap, a timer. It must not know how pods
+//! reach the node.
+//!
+//! Upstream: `pkg/kubelet/pod_workers.go`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::jiff;
+use node_core::termination::Termination;
+use node_core::waiting::Waiting;
+use node_core::{metrics, self_fence, spec};
+use node_runtime::images::pull::PullBackoff;
+use node_volumes::Mounted;
+use tokio::sync::watch;
+
+use super::actions::Action;
+use super::decide::decide;
+use super::observe::Observer;
+use super::retry::Retry;
+use super::status_writer::StatusWriter;
+use super::volume_task::VolumeTask;
+use super::{Desired, Wakers, intents};
+use super::{checkpoint, restart_all, status};
+use crate::admission::Rejection;
+use crate::interfaces::{Dependencies, Isolation};
+use crate::observed::Observed;
+use crate::probes::Probes;
+
+/// Wait after the runtime did not respond.
+const RUNTIME_RETRY: SignedDuration = SignedDuration::from_secs(2);
+/// Wait while the runtime is still loading its containers.
+const LOADING_RETRY: SignedDuration = SignedDuration::from_millis(500);
+const SANDBOX_RETRY: Retry = Retry::new(500, 10);
+const KILL_RETRY: Retry = Retry::new(2000, 10);
+/// The kubelet waits up to two minutes; a StatefulSet's next pod waits for this.
+const CLEAN_UP_RETRY: Retry = Retry::new(2000, 32);
+
+/// A wait was abandoned, because the pod has to stop.
+pub(super) struct Interrupted;
+
+/// What the worker does after one round.
+pub(super) enum Next {
+    Again,
+    Wait(Option<Timestamp>),
+    Done,
+}
+
+/// One pod's worker and all that it remembers.
+pub struct Worker {
+    pub(super) deps: Arc<Dependencies>,
+    pub(super) desired: watch::Receiver<Desired>,
+    pub(super) wakers: Wakers,
+    pub(super) observer: Observer,
+    pub(super) probes: Probes,
+    pub(super) observed: Observed,
+    pub(super) status: Option<StatusWriter>,
+    pub(super) last_status: Arc<PodStatus>,
+    /// The pod as it was last synced, with the resources allocated to it.
+    last_pod: Arc<Pod>,
+    /// Whether `last_status` began as the API's, and not as a checkpoint's.
+    pub(super) is_confirmed: bool,
+    /// Whether the checkpoint has the spec and `last_status`.
+    is_saved: bool,
+    /// Why the node ends the pod.
+    pub(super) termination: Option<Termination>,
+    /// Whether that is on disk. A static pod needs no record: it starts again with the agent.
+    pub(super) is_recorded: bool,
+    pub(super) pulls: PullBackoff,
+    pub(super) volumes: Option<VolumeTask>,
+    /// Whether something has changed that a volume may show.
+    pub(super) volumes_are_stale: bool,
+    /// How the pod is kept apart from its node, once that is known.
+    pub(super) isolation: Option<Isolation>,
+    /// Starts that must wait for another reason than a crash, by container.
+    pub(super) not_before: BTreeMap<String, Timestamp>,
+    pub(super) sandbox_retry: Retry,
+    pub(super) kill_retry: Retry,
+    pub(super) clean_up_retry: Retry,
+    /// When resources that could not be set may be tried again.
+    pub(super) resize_at: Option<Timestamp>,
+    /// Crash holds already reported, by container.
+    reported_backoffs: BTreeMap<String, Timestamp>,
+}
+
+impl Worker {
+    pub(crate) fn new(
+        deps: Arc<Dependencies>,
+        desired: watch::Receiver<Desired>,
+        wakers: Wakers,
+    ) -> Worker {
+        let pod = desired.borrow().pod.clone();
+        let is_confirmed = desired.borrow().confirmed;
+        let intents = intents::read(&deps.volumes.pod_dir(spec::uid(&pod)));
+        Worker {
+            observer: Observer::new(deps.clone(), &pod),
+            probes: Probes::new(deps.clone()),
+            status: Some(StatusWriter::start(
+                deps.api.clone(),
+                &pod,
+                wakers.object.subscribe(),
+            )),
+            observed: Observed {
+                intents,
+                ..Observed::default()
+            },
+            last_status: Arc::new(pod.status.clone().unwrap_or_default()),
+            is_confirmed,
+            is_saved: false,
+            termination: None,
+            is_recorded: spec::is_static(&pod),
+            pulls: PullBackoff::default(),
+            volumes: None,
+            volumes_are_stale: false,
+            isolation: None,
+            not_before: BTreeMap::new(),
+            sandbox_retry: SANDBOX_RETRY,
+            kill_retry: KILL_RETRY,
+            clean_up_retry: CLEAN_UP_RETRY,
+            resize_at: None,
+            reported_backoffs: BTreeMap::new(),
+            last_pod: pod,
+            deps,
+            desired,
+            wakers,
+        }
+    }
+
+    /// The node does not take the pod: it has failed before it began.
+    pub(crate) fn reject(&mut self, rejection: &Rejection) {
+        let pod = self.desired.borrow().pod.clone();
+        let status = status::rejected(&pod, rejection, self.deps.clock.now());
+        self.publish(status);
+    }
+
+    /// Works until nothing of the pod is left.
+    pub(crate) async fn run(&mut self) {
+        loop {
+            // Boxed: a pod at rest does not keep the memory of a round.
+            let sleep = match Box::pin(self.round()).await {
+                Next::Done => return,
+                Next::Again => Some(Duration::ZERO),
+                Next::Wait(until) => until.map(|time| self.deps.clock.until(time)),
+            };
+            tokio::select! {
+                biased;
+                () = self.wakers.objects.notified() => self.retry_now(),
+                changed = self.desired.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    self.desired.mark_changed();
+                }
+                () = self.wakers.runtime.notified() => {}
+                () = self.probes.changed() => {}
+                () = std::future::ready(()), if sleep == Some(Duration::ZERO) => {}
+                () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
+            }
+        }
+    }
+
+    /// An object has changed, whose absence may have been the cause of a failure; or the clock has jumped.
+    fn retry_now(&mut self) {
+        (self.volumes_are_stale, self.resize_at) = (true, None);
+        self.not_before.clear();
+        self.sandbox_retry.reset();
+        self.kill_retry.reset();
+        self.clean_up_retry.reset();
+    }
+
+    /// Awaits something that may take long and may be cancelled: a pull, a hook, a grace period. Meanwhile readiness is reported.
+    pub(super) async fn wait<T>(
+        &mut self,
+        pod: &Pod,
+        future: impl Future<Output = T>,
+    ) -> Result<T, Interrupted> {
+        let (mut future, mut desired) = (std::pin::pin!(future), self.desired.clone());
+        loop {
+            let end = self.end_of(pod, self.deps.clock.now());
+            let left = end.map(|(at, ..)| self.deps.clock.until(at));
+            if left == Some(Duration::ZERO) {
+                return Err(Interrupted);
+            }
+            tokio::select! {
+                biased;
+                _ = desired.wait_for(Desired::stopping) => return Err(Interrupted),
+                result = &mut future => return Ok(result),
+                () = self.probes.changed() => {}
+                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => continue,
+            }
+            self.observed.probes = self.probes.results();
+            self.report(pod, self.deps.clock.now());
+        }
+    }
+
+    async fn round(&mut self) -> Next {
+        if self.desired.has_changed().unwrap_or(false) {
+            // Labels and annotations may be in a volume.
+            (self.volumes_are_stale, self.is_saved) = (true, false);
+            self.kill_retry.reset();
+        }
+        let desired = self.desired.borrow_and_update().clone();
+        self.follow(&desired);
+        let begun = Instant::now();
+        let (operation, next) = if desired.ending() {
+            ("terminating", self.terminate(&desired).await)
+        } else {
+            ("sync", self.sync(&desired.pod).await)
+        };
+        metrics::pod_worked(operation, begun.elapsed());
+        next
+    }
+
+    /// Takes in the API's status when the API is first heard, and the node's decision to end the pod.
+    fn follow(&mut self, desired: &Desired) {
+        if desired.confirmed && !self.is_confirmed {
+            self.is_confirmed = true;
+            if self.termination.is_none() {
+                self.last_status = Arc::new(desired.pod.status.clone().unwrap_or_default());
+            }
+        }
+        // A final phase holds, whoever has written it.
+        let theirs = desired
+            .pod
+            .status
+            .as_ref()
+            .filter(|_| spec::has_ended(&desired.pod));
+        if let Some(theirs) = theirs.filter(|theirs| theirs.phase != self.last_status.phase) {
+            self.last_status = Arc::new(theirs.clone());
+            self.observed.finished = false;
+        }
+        if let Some(termination) = &desired.termination {
+            self.fail(termination);
+        }
+    }
+
+    /// Decides that the pod ends as Failed, unless it has another end already.
+    pub(super) fn fail(&mut self, termination: &Termination) {
+        if self.termination.is_some() || spec::is_terminal_phase(self.last_status.phase.as_deref())
+        {
+            return;
+        }
+        self.observed.failure = Some(Waiting {
+            reason: termination.reason.clone(),
+            message: termination.message.clone(),
+        });
+        self.observed.disruption.clone_from(&termination.disruption);
+        self.termination = Some(termination.clone());
+    }
+
+    fn save(&mut self, pod: &Pod) {
+        if !self.is_saved {
+            let directory = self.deps.volumes.pod_dir(spec::uid(pod));
+            let written = checkpoint::write(&directory, pod, &self.last_status);
+            if let Err(error) = &written {
+                tracing::debug!(%error, "failed to checkpoint the pod");
+            }
+            self.is_saved = written.is_ok();
+        }
+    }
+
+    pub(super) fn save_intents(&self, pod: &Pod) {
+        let directory = self.deps.volumes.pod_dir(spec::uid(pod));
+        if let Err(error) = intents::write(&directory, &self.observed.intents) {
+            tracing::debug!(%error, "failed to checkpoint the pod's pending restarts and hooks");
+        }
+    }
+
+    /// Brings observations up to date; false if the runtime does not respond.
+    pub(super) async fn refresh_observed(&mut self) -> bool {
+        let is_complete = self.deps.runtime.lists_are_complete();
+        match self.observer.observe().await {
+            Ok((sandboxes, containers)) => {
+                let is_there = |id: &String| sandboxes.iter().any(|s| s.id == *id);
+                self.observed.stopped.retain(is_there);
+                let is_listed = |id: &String| containers.iter().any(|c| c.id == *id);
+                if is_complete {
+                    let intents = &mut self.observed.intents;
+                    intents.replaced.retain(is_listed);
+                    intents.interrupted.retain(is_listed);
+                    intents.post_start.retain(is_listed);
+                }
+                self.observed.sandboxes = sandboxes;
+                self.observed.containers = containers;
+                self.observed.probes = self.probes.results();
+                true
+            }
+            Err(error) => {
+                tracing::debug!(%error, "the container runtime does not respond");
+                false
+            }
+        }
+    }
+
+    /// Computes the status and has it written.
+    pub(super) fn report(&mut self, pod: &Pod, now: Timestamp) {
+        self.observed.holds_devices = self.deps.resources.holds_devices(spec::uid(pod));
+        let mut status = status::generate(
+            pod,
+            &self.observed,
+            &self.last_status,
+            &self.deps.facts,
+            now,
+        );
+        self.deps.resources.add_device_health(pod, &mut status);
+        if spec::is_terminal_phase(status.phase.as_deref())
+            && self.observed.running().next().is_none()
+        {
+            // Whoever hears of it may send the next pod at once.
+            self.deps.allocations.remove(spec::uid(pod));
+            self.wakers.progress.send_modify(|p| p.stopped = true);
+        }
+        let runs = |status: &PodStatus| status.phase.as_deref() == Some("Running");
+        if runs(&status) && !runs(&self.last_status) {
+            let begun = status.start_time.as_ref().map_or(now, |time| time.0);
+            metrics::pod_started(now.duration_since(begun).unsigned_abs());
+        }
+        self.publish(status);
+    }
+
+    fn publish(&mut self, status: PodStatus) {
+        if status != *self.last_status {
+            (self.last_status, self.is_saved) = (Arc::new(status), false);
+        }
+        let status = &self.last_status;
+        self.wakers
+            .progress
+            .send_modify(|p| p.status = Some(status.clone()));
+        if let Some(writer) = &self.status {
+            writer.write(status.clone());
+        }
+    }
+
+    async fn sync(&mut self, pod: &Arc<Pod>) -> Next {
+        let ended = spec::is_terminal_phase(self.last_status.phase.as_deref());
+        if ended || self.observed.failure.is_some() {
+            return self.finish(pod).await;
+        }
+        if self.desired.borrow().suspension.is_some() {
+            return self.suspend(pod).await;
+        }
+        let is_complete = self.deps.runtime.lists_are_complete();
+        let is_observed = self.refresh_observed().await;
+        let now = self.deps.clock.now();
+        if !is_observed {
+            return Next::Wait(Some(now + RUNTIME_RETRY));
+        }
+        let (requested, pod) = (pod, &self.allocate(pod).await);
+        let end = self.end_of(pod, now);
+        if let Some((at, reason, message)) = end
+            && at <= now
+        {
+            self.deps.recorder.normal(pod, None, reason, message);
+            self.fail(&Termination::new(reason, message));
+            return self.finish(pod).await;
+        }
+        if !is_complete {
+            // A container that is not listed may well run: the status stays as it is.
+            return Next::Wait(Some(now + LOADING_RETRY));
+        }
+        self.deps
+            .network
+            .publish(pod, self.observed.ready_sandbox());
+        if !self.is_confirmed {
+            return Next::Wait(end.map(|(at, ..)| at));
+        }
+        self.deps.volumes.watch_objects(pod, &self.wakers.objects);
+        self.sync_probes(pod);
+        self.reset_backoff_of_changed(pod);
+        self.observed.pod_restarts = restart_all::count(pod, &self.observed);
+        let actions = decide(pod, &self.observed, now);
+        let (steps, wake_at) = self.defer_until_due(pod, actions, now);
+        self.forget_waiting();
+        self.report(pod, now);
+        if steps.contains(&Action::Finish) {
+            return self.finish(pod).await;
+        }
+        self.save(requested);
+        self.sync_volumes(pod);
+        // The first status has the start time, from which the deadline counts.
+        let end = self.end_of(pod, now);
+        self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)])
+            .await
+    }
+
+    pub(super) fn sync_probes(&mut self, pod: &Arc<Pod>) {
+        let pod_ip = self.pod_ip(pod);
+        self.probes
+            .sync(pod, &self.observed, &self.last_status, &pod_ip);
+        self.observed.probes = self.probes.results();
+    }
+
+    pub(super) fn pod_ips(&self, pod: &Pod) -> &[String] {
+        match self.observed.sandboxes.first() {
+            _ if spec::host_network(pod) => &self.deps.facts.host_ips,
+            Some(sandbox) if !self.observed.stopped.contains(&sandbox.id) => &sandbox.ips,
+            _ => &[],
+        }
+    }
+
+    /// The pod's first address; empty if it has none.
+    pub(super) fn pod_ip(&self, pod: &Pod) -> String {
+        self.pod_ips(pod).first().cloned().unwrap_or_default()
+    }
+
+    /// Another image or more memory may be the fix, so such a container is tried at once.
+    fn reset_backoff_of_changed(&mut self, pod: &Arc<Pod>) {
+        let last = std::mem::replace(&mut self.last_pod, pod.clone());
+        for (old, new) in spec::all_containers(&last).zip(spec::all_containers(pod)) {
+            if old.image != new.image || old.resources != new.resources {
+                self.observed.backoff.remove(&new.name);
+                self.not_before.remove(&new.name);
+            }
+        }
+    }
+
+    fn sync_volumes(&mut self, pod: &Arc<Pod>) {
+        let is_stale = std::mem::take(&mut self.volumes_are_stale);
+        match self.volumes.as_ref().filter(|task| !task.has_panicked()) {
+            Some(task) if is_stale => task.refresh(pod),
+            Some(_) => {}
+            None => {
+                let (deps, worker) = (self.deps.clone(), self.wakers.runtime.clone());
+                self.volumes = Some(VolumeTask::start(deps, pod.clone(), worker));
+            }
+        }
+    }
+
+    /// The pod's volumes, once all have been mounted.
+    pub(super) fn mounted(&self) -> Option<Arc<Mounted>> {
+        self.volumes.as_ref()?.mounted()
+    }
+
+    /// When the agent itself ends the pod for good, with reason and message; the earliest of all reasons.
+    fn end_of(&self, pod: &Pod, now: Timestamp) -> Option<(Timestamp, &'static str, &'static str)> {
+        let deadline = deadline(pod, &self.last_status).map(|at| {
+            let message = "Pod was active on the node longer than the specified deadline";
+            (at, "DeadlineExceeded", message)
+        });
+        let fence = self.deps.self_fence.as_ref();
+        let fence = fence
+            .filter(|_| !spec::is_static(pod))
+            .and_then(|contact| contact.end_of(pod, now))
+            .map(|at| {
+                let message = "Pod was ended by its node, which could not reach the control plane";
+                (at, self_fence::REASON, message)
+            });
+        deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
+    }
+
+    /// Takes the steps, and says when to look again.
+    async fn act(
+        &mut self,
+        pod: &Arc<Pod>,
+        steps: Vec<Action>,
+        now: Timestamp,
+        wake_at: [Option<Timestamp>; 2],
+    ) -> Next {
+        // What cannot be done now must be tried again, whatever else comes.
+        let has_steps = !steps.is_empty();
+        if self.effects(pod, steps).await.unwrap_or(true) {
+            return Next::Again;
+        }
+        let unfinished = has_steps.then(|| self.deps.clock.now() + RUNTIME_RETRY);
+        let retry_at = self.sandbox_retry.pending(now);
+        let earliest = self.not_before.values().copied().filter(|t| *t > now).min();
+        Next::Wait(
+            wake_at
+                .into_iter()
+                .chain([retry_at, earliest, unfinished])
+                .flatten()
+                .min(),
+        )
+    }
+
+    /// Removes the steps whose time has not come, and says when it comes.
+    fn defer_until_due(
+        &mut self,
+        pod: &Pod,
+        actions: Vec<Action>,
+        now: Timestamp,
+    ) -> (Vec<Action>, Option<Timestamp>) {
+        let mut wake_at: Option<Timestamp> = None;
+        let mut steps = Vec::new();
+        for action in actions {
+            match action {
+                Action::Hold {
+                    name,
+                    until,
+                    waiting,
+                } => {
+                    wake_at = [wake_at, Some(until)].into_iter().flatten().min();
+                    if self.reported_backoffs.insert(name.clone(), until) != Some(until) {
+                        let message = format!(
+                            "Back-off restarting failed container {name} in pod {}",
+                            spec::format_pod(pod)
+                        );
+                        self.deps
+                            .recorder
+                            .warning(pod, Some(&name), "BackOff", message);
+                    }
+                    self.observed.waiting.insert(name, waiting);
+                }
+                Action::Start { .. } | Action::CreateSandbox { .. } if self.mounted().is_none() => {
+                }
+                Action::CreateSandbox { .. } if self.sandbox_retry.pending(now).is_some() => {}
+                Action::Start { ref name, .. }
+                    if self.not_before.get(name).is_some_and(|t| *t > now) => {}
+                Action::Resize if self.resize_at.is_some_and(|t| t > now) => {
+                    wake_at = [wake_at, self.resize_at].into_iter().flatten().min();
+                }
+                step => steps.push(step),
+            }
+        }
+        (steps, wake_at)
+    }
+
+    /// A container that runs waits for nothing.
+    fn forget_waiting(&mut self) {
+        let running: Vec<String> = self.observed.running().map(|c| c.name.clone()).collect();
+        self.observed
+            .waiting
+            .retain(|name, _| !running.contains(name));
+    }
+}
+
+/// When the pod has been active for as long as it may.
+fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
+    let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
+    let start = status.start_time.as_ref()?;
+    start.0.checked_add(SignedDuration::from_secs(seconds)).ok()
+}

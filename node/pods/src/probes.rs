@@ -1,0 +1,346 @@
+//! Probes of running containers: one task each, its own timer, thresholds as Kubernetes defines. Results wake the pod's worker.
+//!
+//! It must not know what a result leads to.
+//!
+//! Upstream: `pkg/kubelet/prober`.
+
+mod check;
+mod count;
+mod grpc_health;
+pub(crate) mod http_get;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, Probe};
+use k8s_openapi::jiff;
+use node_core::spec;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument;
+
+use crate::interfaces::Dependencies;
+use crate::observed;
+use crate::observed::{Observed, ProbeResults, State};
+use check::Outcome;
+use count::Counter;
+
+pub use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
+
+/// Which of a container's probes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Startup,
+    Liveness,
+    Readiness,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Startup => "Startup",
+            Kind::Liveness => "Liveness",
+            Kind::Readiness => "Readiness",
+        }
+    }
+
+    fn of(self, container: &Container) -> Option<&Probe> {
+        match self {
+            Kind::Startup => container.startup_probe.as_ref(),
+            Kind::Liveness => container.liveness_probe.as_ref(),
+            Kind::Readiness => container.readiness_probe.as_ref(),
+        }
+    }
+
+    fn set(self, results: &mut ProbeResults, value: bool) -> bool {
+        let slot = match self {
+            Kind::Startup => &mut results.startup,
+            Kind::Liveness => &mut results.liveness,
+            Kind::Readiness => &mut results.readiness,
+        };
+        slot.replace(value) != Some(value)
+    }
+}
+
+type Results = Arc<Mutex<BTreeMap<String, ProbeResults>>>;
+
+/// The probes of one pod's containers.
+pub struct Probes {
+    deps: Arc<Dependencies>,
+    changed: Arc<Notify>,
+    results: Results,
+    /// Tasks of each probed container.
+    running: BTreeMap<String, Running>,
+}
+
+/// Dropping a guard ends its tasks.
+struct Running {
+    /// What may end the container: startup and liveness.
+    liveness_and_startup: Option<DropGuard>,
+    _readiness: DropGuard,
+}
+
+impl Probes {
+    pub(crate) fn new(deps: Arc<Dependencies>) -> Probes {
+        Probes {
+            deps,
+            changed: Arc::default(),
+            results: Results::default(),
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Resolves when a result has changed.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// What is known now.
+    pub fn results(&self) -> BTreeMap<String, ProbeResults> {
+        self.results.lock().clone()
+    }
+
+    /// Probes exactly the containers that run.
+    pub fn sync(&mut self, pod: &Arc<Pod>, observed: &Observed, status: &PodStatus, pod_ip: &str) {
+        let alive: Vec<&observed::Container> = observed
+            .containers
+            .iter()
+            .filter(|c| c.state == State::Running && !observed.awaits_hook(c))
+            .collect();
+        self.running
+            .retain(|id, _| alive.iter().any(|c| c.id == *id));
+        self.results
+            .lock()
+            .retain(|id, _| alive.iter().any(|c| c.id == *id));
+        for container in alive {
+            let Some(container_spec) = spec::container(pod, &container.name) else {
+                continue;
+            };
+            if !self.running.contains_key(&container.id) {
+                if has_started(status, &container.id) {
+                    self.results
+                        .lock()
+                        .entry(container.id.clone())
+                        .or_default()
+                        .startup = Some(true);
+                }
+                let running = self.start(pod, container_spec, container, pod_ip);
+                self.running.insert(container.id.clone(), running);
+            }
+        }
+    }
+
+    /// The containers are being stopped: no probe shall end them, but others must know for how long they can be asked.
+    pub(crate) fn stop_liveness_and_startup(&mut self) {
+        for running in self.running.values_mut() {
+            running.liveness_and_startup = None;
+        }
+    }
+
+    /// Ends all probes; results stay.
+    pub fn stop(&mut self) {
+        self.running.clear();
+    }
+
+    fn start(
+        &self,
+        pod: &Arc<Pod>,
+        container_spec: &Container,
+        container: &observed::Container,
+        pod_ip: &str,
+    ) -> Running {
+        let (liveness_and_startup, readiness) =
+            (CancellationToken::new(), CancellationToken::new());
+        let known = self
+            .results
+            .lock()
+            .get(&container.id)
+            .and_then(|r| r.startup);
+        let has_startup = container_spec.startup_probe.is_some() && known != Some(true);
+        let (started, startup_done) = watch::channel(!has_startup);
+        let started = Arc::new(started);
+        for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
+            let Some(probe) = kind
+                .of(container_spec)
+                .filter(|_| has_startup || kind != Kind::Startup)
+            else {
+                continue;
+            };
+            let task = Task {
+                kind,
+                probe: probe.clone(),
+                pod: pod.clone(),
+                container_spec: container_spec.clone(),
+                id: container.id.clone(),
+                started_at: observed::timestamp(container.started_at)
+                    .unwrap_or_else(|| self.deps.clock.now()),
+                pod_ip: pod_ip.to_string(),
+                deps: self.deps.clone(),
+                results: self.results.clone(),
+                changed: self.changed.clone(),
+            };
+            let cancel = match kind {
+                Kind::Readiness => readiness.clone(),
+                Kind::Startup | Kind::Liveness => liveness_and_startup.clone(),
+            };
+            let (started, startup_done) = (started.clone(), startup_done.clone());
+            tokio::spawn(
+                async move {
+                    tokio::select! {
+                        biased;
+                        () = cancel.cancelled() => {}
+                        () = task.run(started, startup_done) => {}
+                    }
+                }
+                .in_current_span(),
+            );
+        }
+        Running {
+            liveness_and_startup: Some(liveness_and_startup.drop_guard()),
+            _readiness: readiness.drop_guard(),
+        }
+    }
+}
+
+/// A startup probe that has succeeded does not run again after a restart of the agent.
+fn has_started(status: &PodStatus, id: &str) -> bool {
+    let lists = [&status.init_container_statuses, &status.container_statuses];
+    let mut started = lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|c| c.started == Some(true));
+    started.any(|c| c.container_id.as_ref().is_some_and(|own| own.ends_with(id)))
+}
+
+struct Task {
+    kind: Kind,
+    probe: Probe,
+    pod: Arc<Pod>,
+    container_spec: Container,
+    id: String,
+    started_at: Timestamp,
+    pod_ip: String,
+    deps: Arc<Dependencies>,
+    results: Results,
+    changed: Arc<Notify>,
+}
+
+fn seconds(value: Option<i32>, default: u64) -> Duration {
+    Duration::from_secs(
+        value
+            .and_then(|v| u64::try_from(v).ok())
+            .filter(|v| *v > 0)
+            .unwrap_or(default),
+    )
+}
+
+impl Task {
+    async fn run(self, started: Arc<watch::Sender<bool>>, mut startup_done: watch::Receiver<bool>) {
+        if self.kind != Kind::Startup && startup_done.wait_for(|done| *done).await.is_err() {
+            return;
+        }
+        let age = self.deps.clock.now().duration_since(self.started_at);
+        let delay = seconds(self.probe.initial_delay_seconds, 0)
+            .saturating_sub(age.try_into().unwrap_or_default());
+        tokio::time::sleep(delay).await;
+        let mut ticks = tokio::time::interval(seconds(self.probe.period_seconds, 10));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut streak = Streak::default();
+        let counter = Counter::new(&self.pod, &self.container_spec.name, self.kind.name());
+        loop {
+            ticks.tick().await;
+            let begun = Instant::now();
+            let outcome = Box::pin(self.once()).await;
+            counter.count(outcome, begun.elapsed());
+            let Some(success) = outcome else {
+                continue;
+            };
+            let needed = if success {
+                self.probe.success_threshold.unwrap_or(1)
+            } else {
+                self.probe.failure_threshold.unwrap_or(3)
+            };
+            if streak.add(success) < needed.max(1) {
+                continue;
+            }
+            if self.kind.set(
+                self.results.lock().entry(self.id.clone()).or_default(),
+                success,
+            ) {
+                self.changed.notify_one();
+            }
+            if self.kind == Kind::Startup {
+                started.send_replace(success);
+                return;
+            }
+            if self.kind == Kind::Liveness && !success {
+                // The container is on its way out: its successor has probes of its own.
+                return;
+            }
+        }
+    }
+
+    /// One check: success, failure, or nothing to go by.
+    async fn once(&self) -> Option<bool> {
+        let limit = seconds(self.probe.timeout_seconds, 1);
+        let outcome = check::check(
+            &*self.deps.runtime,
+            &self.probe,
+            &self.container_spec,
+            &self.id,
+            &self.pod_ip,
+            limit,
+        )
+        .await;
+        let name = Some(self.container_spec.name.as_str());
+        match outcome {
+            Outcome::Success => Some(true),
+            Outcome::Warning(why) => {
+                let message = format!("{} probe warning: {why}", self.kind.name());
+                let recorder = &self.deps.recorder;
+                recorder.warning(&self.pod, name, "ProbeWarning", message);
+                Some(true)
+            }
+            Outcome::Failure(why) => {
+                let message = format!("{} probe failed: {why}", self.kind.name());
+                self.deps
+                    .recorder
+                    .warning(&self.pod, name, "Unhealthy", message);
+                Some(false)
+            }
+            Outcome::Unknown(why) => {
+                let message = format!(
+                    "{} probe errored and resulted in unknown state: {why}",
+                    self.kind.name()
+                );
+                self.deps
+                    .recorder
+                    .warning(&self.pod, name, "Unhealthy", message);
+                None
+            }
+        }
+    }
+}
+
+/// Equal results in a row.
+#[derive(Default)]
+struct Streak {
+    last: Option<bool>,
+    length: i32,
+}
+
+impl Streak {
+    fn add(&mut self, success: bool) -> i32 {
+        self.length = if self.last == Some(success) {
+            self.length.saturating_add(1)
+        } else {
+            1
+        };
+        self.last = Some(success);
+        self.length
+    }
+}

@@ -1,0 +1,150 @@
+//! One check of a container: a command in it, an HTTP GET, a TCP connection or a gRPC health call.
+//!
+//! Upstream: `pkg/probe`.
+
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{Container, Probe};
+use tokio::net::TcpStream;
+use tonic::Code;
+
+use crate::interfaces::Runtime;
+use crate::kuberuntime::expand::expand_static;
+use crate::planted::Fault;
+use crate::probes::http_get;
+use crate::probes::http_get::Target;
+
+/// How probes name themselves to the container.
+const USER_AGENT: &str = "kube-probe/1.36";
+/// The longest output that an event shows, in bytes.
+const OUTPUT_LIMIT: usize = 10 * 1024;
+
+/// What a check says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Success,
+    /// Good enough, but the container's owner should know.
+    Warning(String),
+    Failure(String),
+    /// The check itself could not be made.
+    Unknown(String),
+}
+
+/// Makes the check that the probe asks for.
+pub(super) async fn check(
+    runtime: &dyn Runtime,
+    probe: &Probe,
+    container: &Container,
+    id: &str,
+    pod_ip: &str,
+    limit: Duration,
+) -> Outcome {
+    if let Some(action) = &probe.exec {
+        let words = action.command.iter().flatten();
+        let command = match Fault::UnexpandedProbe.is_planted() {
+            true => words.cloned().collect(),
+            false => words.map(|word| expand_static(word, container)).collect(),
+        };
+        return exec(runtime, id, command, limit).await;
+    }
+    if let Some(action) = &probe.http_get {
+        return match Target::new(container, action, pod_ip) {
+            Some(target) => http(&target, limit).await,
+            None => Outcome::Unknown("invalid port".into()),
+        };
+    }
+    if let Some(action) = &probe.tcp_socket {
+        let Some(port) = http_get::port(container, &action.port) else {
+            return Outcome::Unknown("invalid port".into());
+        };
+        let host = action
+            .host
+            .as_deref()
+            .filter(|h| !h.is_empty())
+            .unwrap_or(pod_ip);
+        return tcp(host, port, limit).await;
+    }
+    if let Some(action) = &probe.grpc {
+        let Ok(port) = u16::try_from(action.port) else {
+            return Outcome::Unknown("invalid port".into());
+        };
+        return grpc(
+            pod_ip,
+            port,
+            action.service.clone().unwrap_or_default(),
+            limit,
+        )
+        .await;
+    }
+    Outcome::Unknown(format!(
+        "missing probe handler for container {}",
+        container.name
+    ))
+}
+
+async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
+    let begun = Instant::now();
+    match runtime.exec_sync(id, command, limit).await {
+        Ok(response) if response.exit_code == 0 => Outcome::Success,
+        Ok(response) => {
+            let mut output = String::from_utf8_lossy(&response.stdout).into_owned();
+            output.push_str(&String::from_utf8_lossy(&response.stderr));
+            let end = (0..=OUTPUT_LIMIT.min(output.len()))
+                .rev()
+                .find(|i| output.is_char_boundary(*i));
+            output.truncate(end.unwrap_or(0));
+            Outcome::Failure(output)
+        }
+        Err(status) if timed_out(&status, begun.elapsed() >= limit) => {
+            Outcome::Failure(format!("command timed out after {limit:?}"))
+        }
+        Err(status) => Outcome::Unknown(node_runtime::cri::describe(&status)),
+    }
+}
+
+/// The runtime reports a timeout only once all processes have closed the command's output. If one keeps it open, the call's own timeout
+/// comes first, and cancels it.
+fn timed_out(status: &tonic::Status, is_late: bool) -> bool {
+    status.code() == Code::DeadlineExceeded || status.code() == Code::Cancelled && is_late
+}
+
+async fn http(target: &Target, limit: Duration) -> Outcome {
+    match target.get(USER_AGENT, limit).await {
+        Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
+        Ok(response) if (300..400).contains(&response.status) => Outcome::Warning(format!(
+            "Probe terminated redirects, Response body: {}",
+            response.body
+        )),
+        Ok(response) => Outcome::Failure(format!(
+            "HTTP probe failed with statuscode: {}",
+            response.status
+        )),
+        Err(error) => Outcome::Failure(error.to_string()),
+    }
+}
+
+async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
+    match tokio::time::timeout(limit, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => Outcome::Success,
+        Ok(Err(error)) => Outcome::Failure(http_get::dial_error(&format!("{host}:{port}"), &error)),
+        Err(_) => Outcome::Failure(format!("dial tcp {host}:{port}: i/o timeout")),
+    }
+}
+
+async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcome {
+    match tokio::time::timeout(
+        limit,
+        crate::probes::grpc_health::check(host, port, service),
+    )
+    .await
+    {
+        Ok(Ok(true)) => Outcome::Success,
+        Ok(Ok(false)) => {
+            Outcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())
+        }
+        Ok(Err(error)) => Outcome::Failure(error.to_string()),
+        Err(_) => Outcome::Failure(format!(
+            "timeout: failed to connect service \"{host}:{port}\" within {limit:?}"
+        )),
+    }
+}

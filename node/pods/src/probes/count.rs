@@ -1,0 +1,148 @@
+//! Probe counters and durations for `/metrics/probes`. A container's counts go with its probes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
+use parking_lot::Mutex;
+
+/// Upper bounds of the classes of [`Durations`], in seconds: those that Prometheus' client libraries have.
+pub const BUCKETS: [f64; 11] = [
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+];
+
+/// How long probes took.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Durations {
+    /// How many took no longer than each bound.
+    pub within: [u64; BUCKETS.len()],
+    pub count: u64,
+    pub sum: Duration,
+}
+
+impl Durations {
+    fn add(&mut self, took: Duration) {
+        let classes = self.within.iter_mut().zip(BUCKETS);
+        for (count, _) in classes.filter(|(_, bound)| took.as_secs_f64() <= *bound) {
+            *count += 1;
+        }
+        self.count += 1;
+        self.sum += took;
+    }
+
+    /// Both together.
+    pub fn merge(&mut self, other: &Durations) {
+        let classes = self.within.iter_mut().zip(other.within);
+        classes.for_each(|(own, more)| *own += more);
+        self.count += other.count;
+        self.sum += other.sum;
+    }
+}
+
+/// Results of one probe of one container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProbeCounts {
+    pub namespace: String,
+    pub pod: String,
+    pub pod_uid: String,
+    pub container: String,
+    /// `Startup`, `Liveness`, `Readiness`.
+    pub probe: &'static str,
+    pub successful: u64,
+    pub failed: u64,
+    pub unknown: u64,
+    pub times: Durations,
+}
+
+/// Pod's uid, container, probe.
+type Key = (String, String, &'static str);
+
+/// Of the whole process, as a process has one page of metrics. The second part is how many probes count here: a container and its
+/// successor may both, for a moment.
+static COUNTS: Mutex<BTreeMap<Key, (ProbeCounts, usize)>> = Mutex::new(BTreeMap::new());
+
+/// All counts, in order.
+pub fn probe_counts() -> Vec<ProbeCounts> {
+    let counts = COUNTS.lock();
+    counts.values().map(|(counts, _)| counts.clone()).collect()
+}
+
+/// Counts the results of one probe while it lives.
+pub(super) struct Counter(Key);
+
+impl Counter {
+    pub(super) fn new(pod: &Pod, container: &str, probe: &'static str) -> Counter {
+        let key = (spec::uid(pod).to_owned(), container.to_owned(), probe);
+        let mut counts = COUNTS.lock();
+        let (_, users) = counts.entry(key.clone()).or_insert_with(|| {
+            let fresh = ProbeCounts {
+                namespace: spec::namespace(pod).into(),
+                pod: spec::name(pod).into(),
+                pod_uid: key.0.clone(),
+                container: container.into(),
+                probe,
+                ..ProbeCounts::default()
+            };
+            (fresh, 0)
+        });
+        *users += 1;
+        Counter(key)
+    }
+
+    /// None is a probe that could not be made.
+    pub(super) fn count(&self, outcome: Option<bool>, took: Duration) {
+        if let Some((counts, _)) = COUNTS.lock().get_mut(&self.0) {
+            counts.times.add(took);
+            match outcome {
+                Some(true) => counts.successful += 1,
+                Some(false) => counts.failed += 1,
+                None => counts.unknown += 1,
+            }
+        }
+    }
+}
+
+impl Drop for Counter {
+    fn drop(&mut self) {
+        let mut counts = COUNTS.lock();
+        let left = counts.get_mut(&self.0).map(|(_, users)| {
+            *users -= 1;
+            *users
+        });
+        if left == Some(0) {
+            counts.remove(&self.0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_live_as_long_as_a_probe() {
+        let pod =
+            serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "counted"}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let found = || {
+            let mut all = probe_counts().into_iter();
+            all.find(|c| c.pod_uid == "counted")
+        };
+        let first = Counter::new(&pod, "c", "Liveness");
+        [Some(true), Some(true), Some(false), None]
+            .iter()
+            .for_each(|outcome| first.count(*outcome, Duration::from_millis(20)));
+        // The container's successor is probed before the last one's probe has ended.
+        let second = Counter::new(&pod, "c", "Liveness");
+        drop(first);
+        let counts = found().expect("one is left");
+        assert_eq!(
+            (counts.successful, counts.failed, counts.unknown),
+            (2, 1, 1)
+        );
+        assert_eq!((counts.times.within[1], counts.times.within[2]), (0, 4));
+        drop(second);
+        assert_eq!(found(), None);
+    }
+}

@@ -1,0 +1,331 @@
+//! One HTTP GET to a container: what httpGet probes and hooks do. Certificates are not checked, as Kubernetes defines.
+//!
+//! Upstream: `pkg/probe/http`.
+
+mod redirect;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::Bytes;
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The most of a response that is read, in bytes, as the kubelet's.
+const BODY_LIMIT: usize = 10 * 1024;
+
+/// The most GETs that one probe makes when it is redirected, as Go's client.
+const MAX_GETS: usize = 10;
+
+/// What a path may contain in a pod's spec, and not in a request.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+
+/// A GET that got no response. It reads as Go's `url.Error`, which users search for in Events.
+#[derive(Debug, thiserror::Error)]
+#[error("Get \"{url}\": {source}")]
+pub struct GetError {
+    url: String,
+    source: RequestError,
+}
+
+impl GetError {
+    pub(crate) fn is_plain_http(&self) -> bool {
+        matches!(self.source, RequestError::PlainHttp)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{}", dial_error(authority, source))]
+    Dial {
+        authority: String,
+        source: std::io::Error,
+    },
+    #[error(transparent)]
+    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
+    #[error(transparent)]
+    Tls(std::io::Error),
+    #[error("http: server gave HTTP response to HTTPS client")]
+    PlainHttp,
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("failed to parse Location header \"{location}\": {source}")]
+    Location {
+        location: String,
+        source: url::ParseError,
+    },
+    #[error("unsupported protocol scheme \"{0}\"")]
+    Scheme(String),
+    #[error("stopped after {MAX_GETS} redirects")]
+    TooManyRedirects,
+    #[error("context deadline exceeded (Client.Timeout exceeded while awaiting headers)")]
+    Timeout,
+}
+
+/// The parts of an HTTP response that probes and hooks read.
+#[derive(Debug)]
+pub struct Response {
+    pub status: u16,
+    /// At most [`BODY_LIMIT`] bytes.
+    pub body: String,
+    /// The `Location` of a redirect.
+    location: Option<String>,
+}
+
+/// Where a GET goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    https: bool,
+    host: String,
+    port: u16,
+    path: String,
+    headers: Vec<(String, String)>,
+}
+
+/// A port by number, or by the name that the container gives it.
+pub fn port(container: &Container, port: &IntOrString) -> Option<u16> {
+    match port {
+        IntOrString::Int(number) => u16::try_from(*number).ok(),
+        IntOrString::String(name) => container
+            .ports
+            .iter()
+            .flatten()
+            .find(|p| p.name.as_deref() == Some(name))
+            .and_then(|p| u16::try_from(p.container_port).ok())
+            .or_else(|| name.parse().ok()),
+    }
+}
+
+impl Target {
+    /// The target of an action on a container of the pod at `pod_ip`.
+    pub fn new(container: &Container, action: &HTTPGetAction, pod_ip: &str) -> Option<Target> {
+        let headers = action
+            .http_headers
+            .iter()
+            .flatten()
+            .map(|h| (h.name.clone(), h.value.clone()))
+            .collect();
+        let path = action.path.as_deref().unwrap_or_default();
+        let path = utf8_percent_encode(path, ESCAPED).to_string();
+        Some(Target {
+            https: action
+                .scheme
+                .as_deref()
+                .is_some_and(|s| s.eq_ignore_ascii_case("https")),
+            host: action
+                .host
+                .clone()
+                .filter(|h| !h.is_empty())
+                .unwrap_or_else(|| pod_ip.to_string()),
+            port: port(container, &action.port)?,
+            path: if path.starts_with('/') {
+                path
+            } else {
+                format!("/{path}")
+            },
+            headers,
+        })
+    }
+
+    /// The address as messages show it.
+    pub fn url(&self) -> String {
+        let scheme = if self.https { "https" } else { "http" };
+        format!("{scheme}://{}{}", self.authority(), self.path)
+    }
+
+    /// The same without TLS, and without the credentials that TLS was to protect.
+    pub(crate) fn without_tls(&self) -> Target {
+        let mut plain = Target {
+            https: false,
+            ..self.clone()
+        };
+        plain
+            .headers
+            .retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+        plain
+    }
+
+    pub(crate) fn authority(&self) -> String {
+        if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
+        }
+    }
+
+    /// Sends the request and follows redirects to the same host.
+    pub(crate) async fn get(
+        &self,
+        user_agent: &str,
+        timeout: Duration,
+    ) -> Result<Response, GetError> {
+        let all = async {
+            let mut target = self.clone();
+            for _ in 0..MAX_GETS {
+                let response = target.exchange(user_agent).await?;
+                let next = response.location.as_deref().map(|l| target.redirected(l));
+                match next.transpose()? {
+                    Some(next) if next.host == self.host => target = next,
+                    _ => return Ok(response),
+                }
+            }
+            Err(RequestError::TooManyRedirects)
+        };
+        self.with_timeout(timeout, all).await
+    }
+
+    async fn with_timeout(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = Result<Response, RequestError>>,
+    ) -> Result<Response, GetError> {
+        let result = tokio::time::timeout(timeout, work).await;
+        result
+            .unwrap_or(Err(RequestError::Timeout))
+            .map_err(|source| GetError {
+                url: self.url(),
+                source,
+            })
+    }
+
+    async fn exchange(&self, user_agent: &str) -> Result<Response, RequestError> {
+        let tcp = TcpStream::connect((self.host.as_str(), self.port))
+            .await
+            .map_err(|source| RequestError::Dial {
+                authority: self.authority(),
+                source,
+            })?;
+        if !self.https {
+            return self.request(tcp, user_agent).await;
+        }
+        let name = ServerName::try_from(self.host.clone())?;
+        let tls =
+            tokio_rustls::TlsConnector::from(Arc::new(node_core::tls::unverified_client_config()));
+        self.request(tls.connect(name, tcp).await.map_err(tls_error)?, user_agent)
+            .await
+    }
+
+    async fn request<S>(&self, stream: S, user_agent: &str) -> Result<Response, RequestError>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+            .title_case_headers(true)
+            .handshake(TokioIo::new(stream))
+            .await?;
+        let driver = AbortOnDropHandle::new(tokio::spawn(connection));
+        let own = |name: &str| {
+            self.headers
+                .iter()
+                .find(|(n, _)| n.eq_ignore_ascii_case(name))
+                .map(|(_, v)| v.clone())
+        };
+        let mut request = http::Request::get(&self.path)
+            .header(
+                "Host",
+                own("Host")
+                    .filter(|host| !host.is_empty())
+                    .unwrap_or_else(|| self.authority()),
+            )
+            .header("Connection", "close");
+        for (name, default) in [("User-Agent", user_agent), ("Accept", "*/*")] {
+            if own(name).is_none() {
+                request = request.header(name, default);
+            }
+        }
+        for (name, value) in &self.headers {
+            match name.to_lowercase().as_str() {
+                "host" => {}
+                // An empty value removes the default.
+                "user-agent" | "accept" if value.is_empty() => {}
+                _ => request = request.header(name, value),
+            }
+        }
+        let request = request.body(Empty::<Bytes>::new())?;
+        let response = sender.send_request(request).await?;
+        let status = response.status().as_u16();
+        let location = response.headers().get("Location").map(|l| l.as_bytes());
+        let location = location
+            .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
+            .map(|l| String::from_utf8_lossy(l).into_owned());
+        // A body that is longer than what is read, or never ends, is no failure.
+        let body = Limited::new(response.into_body(), BODY_LIMIT)
+            .collect()
+            .await;
+        driver.abort();
+        let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
+        Ok(Response {
+            status,
+            body: String::from_utf8_lossy(&bytes).into_owned(),
+            location,
+        })
+    }
+}
+
+/// A failed connection in Go's words, which users search for.
+pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
+    let why = match error.raw_os_error() {
+        Some(libc::ECONNREFUSED) => "connect: connection refused".to_string(),
+        Some(libc::EHOSTUNREACH) => "connect: no route to host".to_string(),
+        Some(libc::ETIMEDOUT) => "i/o timeout".to_string(),
+        _ => error.to_string(),
+    };
+    format!("dial tcp {authority}: {why}")
+}
+
+fn tls_error(error: std::io::Error) -> RequestError {
+    match error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
+    {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            RequestError::PlainHttp
+        }
+        _ => RequestError::Tls(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_looks_like_the_kubelets_and_plain_http_is_recognized() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let port = listener.local_addr().expect("an address").port();
+        let echo = async || {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            let mut request = [0; 8192];
+            let length = stream.read(&mut request).await.expect("a request");
+            let response = [b"HTTP/1.1 200 OK\r\n\r\n", &request[..length]].concat();
+            stream.write_all(&response).await.expect("a response");
+        };
+        let headers = [("Accept", ""), ("Host", "h"), ("Authorization", "x")]
+            .map(|(name, value)| json!({"name": name, "value": value}));
+        let action =
+            json!({"scheme": "HTTPS", "port": port, "path": "a b", "httpHeaders": headers});
+        let action = serde_json::from_value(action).expect("an action");
+        let target = Target::new(&Container::default(), &action, "127.0.0.1").expect("a target");
+        let (plain, limit) = (target.without_tls(), Duration::from_secs(60));
+        let (response, ()) = tokio::join!(target.get("p", limit), echo());
+        assert!(response.is_err_and(|error| error.is_plain_http()));
+        let (response, ()) = tokio::join!(plain.get("p", limit), echo());
+        let expected =
+            "GET /a%20b HTTP/1.1\r\nHost: h\r\nConnection: close\r\nUser-Agent: p\r\n\r\n";
+        assert_eq!(response.expect("a response").body, expected);
+    }
+}

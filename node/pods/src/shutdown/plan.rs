@@ -1,0 +1,142 @@
+//! Which pods stop when at a shutdown, with how much time, and which of them stay on the node. Pure.
+//!
+//! Upstream: `pkg/kubelet/nodeshutdown/nodeshutdown_manager.go`, which leaves every pod Failed (ADR 0075).
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::config::{KubeletConfig, PriorityGracePeriod};
+use node_core::spec;
+
+/// The lowest priority of `system-cluster-critical` and `system-node-critical`.
+const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+/// What a group gets beyond its grace period, to kill what is left and to unmount.
+pub(super) const UNMOUNT_TIME: Duration = Duration::from_secs(10);
+/// For the steps before the first group and after the last.
+const OTHER_STEPS: Duration = Duration::from_secs(15);
+
+/// The groups of pods, lowest priority first; at least one.
+#[derive(Debug, Clone)]
+pub(crate) struct Plan(Vec<PriorityGracePeriod>);
+
+impl Plan {
+    /// None if graceful shutdown is turned off.
+    pub(crate) fn of(config: &KubeletConfig) -> Option<Plan> {
+        let mut groups = config.shutdown_grace_period_by_pod_priority.clone();
+        let total = config.shutdown_grace_period;
+        if groups.is_empty() && !total.is_zero() {
+            let critical = config.shutdown_grace_period_critical_pods.min(total);
+            let both = [(0, total - critical), (CRITICAL_PRIORITY, critical)];
+            groups.extend(both.map(|(priority, period)| PriorityGracePeriod { priority, period }));
+        }
+        groups.sort_by_key(|group| group.priority);
+        (!groups.is_empty()).then_some(Plan(groups))
+    }
+
+    /// The grace period of each group.
+    pub(super) fn periods(&self) -> impl Iterator<Item = Duration> {
+        self.0.iter().map(|group| group.period)
+    }
+
+    /// The longest time that a shutdown takes.
+    pub(super) fn timeout(&self) -> Duration {
+        let groups = self.periods().map(|p| p.saturating_add(UNMOUNT_TIME));
+        groups.fold(OTHER_STEPS, Duration::saturating_add)
+    }
+
+    /// The index of the last group whose priority the pod reaches, or of the first.
+    pub(super) fn group(&self, pod: &Pod) -> usize {
+        let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
+        let priority = priority.unwrap_or_default();
+        let reached = self.0.iter().rposition(|group| group.priority <= priority);
+        reached.unwrap_or_default()
+    }
+}
+
+/// Whether the pod starts again after the boot. It fails only where a controller can replace it on another node, or where its
+/// containers must not run twice.
+pub(super) fn stays(pod: &Pod, is_last_master: bool) -> bool {
+    let mut owners = pod.metadata.owner_references.iter().flatten();
+    let controller = owners.find(|owner| owner.controller == Some(true));
+    let is_movable = controller.is_some_and(|c| !matches!(c.kind.as_str(), "DaemonSet" | "Node"));
+    pod.metadata.deletion_timestamp.is_none()
+        && spec::restart_policy(pod) != "Never"
+        && (is_last_master || !is_movable)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(metadata: &Value, mut spec: Value) -> Pod {
+        spec["containers"] = json!([]);
+        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod")
+    }
+
+    fn plan(total: u64, critical: u64, by_priority: &[(i32, u64)]) -> Option<Plan> {
+        let by_priority = by_priority.iter().map(|&(priority, seconds)| {
+            let period = Duration::from_secs(seconds);
+            PriorityGracePeriod { priority, period }
+        });
+        Plan::of(&KubeletConfig {
+            shutdown_grace_period: Duration::from_secs(total),
+            shutdown_grace_period_critical_pods: Duration::from_secs(critical),
+            shutdown_grace_period_by_pod_priority: by_priority.collect(),
+            ..KubeletConfig::default()
+        })
+    }
+
+    fn seconds_for(plan: &Plan, priority: i32) -> u64 {
+        let group = plan.group(&pod(&json!({}), json!({"priority": priority})));
+        plan.periods().nth(group).expect("a group").as_secs()
+    }
+
+    #[test]
+    fn critical_pods_get_the_end_of_the_grace_period() {
+        let plan = plan(90, 30, &[]).expect("a plan");
+        let priorities = [-5, 0, CRITICAL_PRIORITY - 1, CRITICAL_PRIORITY, i32::MAX];
+        let seconds = priorities.map(|priority| seconds_for(&plan, priority));
+        assert_eq!(seconds, [60, 60, 60, 30, 30]);
+        assert_eq!(plan.timeout().as_secs(), 125);
+    }
+
+    #[test]
+    fn a_list_of_priorities_replaces_the_two_periods() {
+        let plan = plan(90, 30, &[(1000, 3), (10, 1), (100, 2)]).expect("a plan");
+        let seconds = [0, 10, 99, 100, 1000, 5000].map(|priority| seconds_for(&plan, priority));
+        assert_eq!(seconds, [1, 1, 1, 2, 3, 3]);
+    }
+
+    #[test]
+    fn zero_turns_it_off() {
+        assert!(plan(0, 30, &[]).is_none());
+    }
+
+    #[test]
+    fn pods_stay_unless_they_are_replaced_or_must_not_run_again() {
+        // The controller, the restart policy, and whether it stays on any node and on the last master.
+        let cases = [
+            (None, "Always", [true, true]),
+            (None, "OnFailure", [true, true]),
+            (None, "Never", [false, false]),
+            (Some("DaemonSet"), "Always", [true, true]),
+            (Some("Node"), "Always", [true, true]),
+            (Some("ReplicaSet"), "Always", [false, true]),
+            (Some("StatefulSet"), "Always", [false, true]),
+            (Some("Job"), "Never", [false, false]),
+        ];
+        for (kind, policy, expected) in cases {
+            let owners = kind.map(|kind| {
+                json!([{"apiVersion": "v1", "kind": kind, "name": "n", "uid": "u", "controller": true}])
+            });
+            let metadata = json!({"ownerReferences": owners});
+            let pod = pod(&metadata, json!({"restartPolicy": policy}));
+            let found = [false, true].map(|last| stays(&pod, last));
+            assert_eq!(found, expected, "{kind:?} {policy}");
+        }
+        let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+        assert!(!stays(&pod(&deleted, json!({})), true));
+    }
+}

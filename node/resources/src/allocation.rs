@@ -1,0 +1,392 @@
+//! The resources allocated to each pod of the node: the resources of its containers, kept over a restart of the agent (KEP-1287).
+//!
+//! A change in a pod's spec holds once it fits beside all other pods; until then it waits here, and is looked at again whenever
+//! another pod gives something back. It must not know how resources are set.
+//!
+//! Upstream: `pkg/kubelet/allocation`.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use node_core::requirements::{Amount, QosClass, pod_requests};
+use node_core::waiting::Waiting;
+use node_core::{requirements, spec};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use crate::cpu_manager::CpuManager;
+
+/// Beside a pod's volumes, gone with them.
+const FILE_NAME: &str = "resources.json";
+
+/// The key of pod-level resources (KEP-2837) among those of containers.
+pub const POD_LEVEL: &str = "/pod";
+
+/// Resources by container, and under [`POD_LEVEL`] the pod's own.
+pub type Resources = BTreeMap<String, ResourceRequirements>;
+
+/// During a resize: the key of the pod-level resources that a container has taken its limits from, where [`POD_LEVEL`] has others.
+pub fn inherited_key(container: &str) -> String {
+    format!("{container}{POD_LEVEL}")
+}
+
+/// One pod's resources.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Allocation {
+    /// What the containers were promised.
+    pub allocated: Resources,
+    /// The resources last sent to the runtime.
+    pub actuated: Resources,
+    /// Generation of the spec whose resources are not all set yet.
+    #[serde(default)]
+    pub resizing: Option<i64>,
+}
+
+struct Entry {
+    pod: Arc<Pod>,
+    allocation: Allocation,
+    pending: Option<Waiting>,
+    /// Counts up: who waits longest has the smallest.
+    since: u64,
+    worker: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct State {
+    pods: BTreeMap<String, Entry>,
+    /// All pods that are bound here have been seen: only now is it known what is free.
+    complete: bool,
+    sequence: u64,
+}
+
+/// The promises of all pods of the node.
+pub struct Allocations {
+    pods_dir: PathBuf,
+    capacity: Amount,
+    pub cpu_manager: CpuManager,
+    state: Mutex<State>,
+}
+
+impl Allocations {
+    /// Promises kept below `pods_dir`, of a node that has `capacity` to give.
+    pub fn new(pods_dir: PathBuf, capacity: Amount, cpu_manager: CpuManager) -> Allocations {
+        Allocations {
+            pods_dir,
+            capacity,
+            cpu_manager,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Takes in a pod: with what it had before the agent's restart, else with what it asks for.
+    pub fn add(&self, pod: &Arc<Pod>, worker: &Arc<Notify>) {
+        let uid = spec::uid(pod);
+        let directory = self.pods_dir.join(uid);
+        let mut allocation = read(&directory).unwrap_or_else(|| {
+            let new = Allocation {
+                allocated: defined(pod),
+                actuated: defined(pod),
+                resizing: None,
+            };
+            if let Err(error) = write(&directory, &new) {
+                tracing::warn!(%error, path = %directory.display(), "failed to checkpoint the pod's allocated resources");
+            }
+            new
+        });
+        // Before 0.3 the checkpoint had no pod-level resources.
+        for resources in [&mut allocation.allocated, &mut allocation.actuated] {
+            let own = resources.entry(POD_LEVEL.into());
+            own.or_insert_with(|| pod_level(pod));
+        }
+        self.cpu_manager.add(&with(pod, &allocation.allocated));
+        let entry = Entry {
+            pod: pod.clone(),
+            allocation,
+            pending: None,
+            since: 0,
+            worker: worker.clone(),
+        };
+        self.state.lock().pods.insert(uid.into(), entry);
+    }
+
+    /// All pods of the node have been taken in.
+    pub fn complete(&self) {
+        let mut state = self.state.lock();
+        state.complete = true;
+        self.cpu_manager.retain(|uid| state.pods.contains_key(uid));
+        self.retry(&mut state);
+    }
+
+    /// The pod with what it was promised.
+    pub fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+        let state = self.state.lock();
+        let entry = state.pods.get(spec::uid(pod));
+        entry.map_or_else(|| pod.clone(), |e| with(pod, &e.allocation.allocated))
+    }
+
+    /// Gives the pod what it asks for now, if that fits; returns what it has, and why that is not all.
+    pub fn allocate(&self, pod: &Arc<Pod>) -> (Allocation, Option<Waiting>) {
+        let uid = spec::uid(pod);
+        let mut state = self.state.lock();
+        let Some(entry) = state.pods.get_mut(uid) else {
+            let own = defined(pod);
+            let allocation = Allocation {
+                allocated: own.clone(),
+                actuated: own,
+                resizing: None,
+            };
+            return (allocation, None);
+        };
+        entry.pod = pod.clone();
+        let had = requests(entry);
+        self.decide(&mut state, uid);
+        let now = state.pods.get(uid).map(requests).unwrap_or_default();
+        if had.exceeds(now) {
+            self.retry(&mut state);
+        }
+        let entry = &state.pods[uid];
+        (entry.allocation.clone(), entry.pending.clone())
+    }
+
+    /// Records that the resources of one container, or of all, were sent to the runtime.
+    pub fn update(&self, uid: &str, change: impl FnOnce(&mut Allocation)) {
+        let mut state = self.state.lock();
+        let Some(entry) = state.pods.get_mut(uid) else {
+            return;
+        };
+        let before = entry.allocation.clone();
+        change(&mut entry.allocation);
+        if entry.allocation != before
+            && let Err(error) = write(&self.pods_dir.join(uid), &entry.allocation)
+        {
+            tracing::warn!(%error, uid, "failed to checkpoint the pod's allocated resources");
+        }
+    }
+
+    /// What the Burstable pods ask for together.
+    pub(crate) fn burstable_cpu_millis(&self) -> i64 {
+        let state = self.state.lock();
+        let burstable = |e: &&Entry| requirements::qos_class(&e.pod) == QosClass::Burstable;
+        let burstable_requests = state.pods.values().filter(burstable).map(requests);
+        burstable_requests.fold(0i64, |sum, one| sum.saturating_add(one.cpu))
+    }
+
+    /// All pods that have something, with what they were promised.
+    pub fn pods(&self) -> Vec<Arc<Pod>> {
+        let state = self.state.lock();
+        let promised = |e: &Entry| with(&e.pod, &e.allocation.allocated);
+        state.pods.values().map(promised).collect()
+    }
+
+    /// The pod has ended: others may have what it had.
+    pub fn remove(&self, uid: &str) {
+        let mut state = self.state.lock();
+        self.cpu_manager.remove(uid);
+        if state.pods.remove(uid).is_some() {
+            self.retry(&mut state);
+        }
+    }
+
+    /// Looks again at all that wait: first who asks for no more than before, then by priority, class and time.
+    fn retry(&self, state: &mut State) {
+        let waiting = state.pods.iter().filter(|(_, e)| e.pending.is_some());
+        let mut order: Vec<_> = waiting
+            .map(|(uid, e)| {
+                let more = pod_requests(&e.pod).exceeds(requests(e));
+                let priority = e.pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
+                let guaranteed = requirements::qos_class(&e.pod) == QosClass::Guaranteed;
+                ((more, Reverse(priority), !guaranteed, e.since), uid.clone())
+            })
+            .collect();
+        order.sort();
+        for (_, uid) in order {
+            let before = state.pods[&uid].pending.clone();
+            self.decide(state, &uid);
+            let entry = &state.pods[&uid];
+            if entry.pending != before {
+                entry.worker.notify_one();
+            }
+        }
+    }
+
+    /// Compares one pod's spec with what is free.
+    fn decide(&self, state: &mut State, uid: &str) {
+        let Some(entry) = state.pods.get_mut(uid) else {
+            return;
+        };
+        let desired = defined(&entry.pod);
+        if same(&desired, &entry.allocation.allocated) {
+            entry.pending = None;
+            return;
+        }
+        let complete = state.complete;
+        let others = state.pods.iter().filter(|(other, _)| *other != uid);
+        let used = others.fold(Amount::default(), |sum, (_, e)| {
+            let one = requests(e);
+            Amount {
+                cpu: sum.cpu.saturating_add(one.cpu),
+                memory: sum.memory.saturating_add(one.memory),
+            }
+        });
+        state.sequence += 1;
+        let sequence = state.sequence;
+        let Some(entry) = state.pods.get_mut(uid) else {
+            return;
+        };
+        let allocated = with(&entry.pod, &entry.allocation.allocated);
+        let fits = if let Some(why) = self.cpu_manager.forbids_resize(&allocated, &entry.pod) {
+            Err(waiting("Infeasible", why))
+        } else if complete {
+            fits(
+                self.capacity,
+                used,
+                requests(entry),
+                pod_requests(&entry.pod),
+            )
+        } else {
+            Err(waiting(
+                "Deferred",
+                "The node has not synced its pods yet".into(),
+            ))
+        };
+        let next = Allocation {
+            allocated: desired,
+            actuated: entry.allocation.actuated.clone(),
+            resizing: entry.pod.metadata.generation.or(Some(0)),
+        };
+        let saved = fits.and_then(|()| {
+            write(&self.pods_dir.join(uid), &next).map_err(|e| {
+                waiting(
+                    "Deferred",
+                    format!("failed to checkpoint the pod's allocated resources: {e}"),
+                )
+            })
+        });
+        match saved {
+            Ok(()) => {
+                entry.allocation = next;
+                entry.pending = None;
+            }
+            Err(why) => {
+                if entry.pending.is_none() {
+                    entry.since = sequence;
+                }
+                entry.pending = Some(why);
+            }
+        }
+    }
+}
+
+fn waiting(reason: &str, message: String) -> Waiting {
+    Waiting {
+        reason: reason.into(),
+        message,
+    }
+}
+
+/// Whether a pod may have more than it had. Less is always possible. Pure.
+fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<(), Waiting> {
+    let rows = [
+        ("cpu", capacity.cpu, used.cpu, had.cpu, desired.cpu),
+        (
+            "memory",
+            capacity.memory,
+            used.memory,
+            had.memory,
+            desired.memory,
+        ),
+    ];
+    let more = || rows.iter().filter(|(_, _, _, had, desired)| desired > had);
+    if let Some((name, capacity, _, _, desired)) = more().find(|r| r.4 > r.1) {
+        let message = format!(
+            "Node didn't have enough capacity: {name}, requested: {desired}, capacity: {capacity}"
+        );
+        return Err(waiting("Infeasible", message));
+    }
+    match more().find(|r| r.2.saturating_add(r.4) > r.1) {
+        Some((name, capacity, used, _, desired)) => Err(waiting(
+            "Deferred",
+            format!(
+                "Node didn't have enough resource: {name}, requested: {desired}, used: {used}, capacity: {capacity}"
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn requests(entry: &Entry) -> Amount {
+    pod_requests(&with(&entry.pod, &entry.allocation.allocated))
+}
+
+/// What the spec says.
+fn defined(pod: &Pod) -> Resources {
+    let one = |c: &k8s_openapi::api::core::v1::Container| {
+        (c.name.clone(), c.resources.clone().unwrap_or_default())
+    };
+    let own = (POD_LEVEL.to_string(), pod_level(pod));
+    spec::all_containers(pod).map(one).chain([own]).collect()
+}
+
+/// The pod-level resources of the spec; empty if there are none.
+pub fn pod_level(pod: &Pod) -> ResourceRequirements {
+    let own = pod.spec.as_ref().and_then(|s| s.resources.clone());
+    own.unwrap_or_default()
+}
+
+fn same(a: &Resources, b: &Resources) -> bool {
+    a.len() == b.len()
+        && a.iter().all(|(name, one)| {
+            let other = b.get(name);
+            other.is_some_and(|other| requirements::amounts(one) == requirements::amounts(other))
+        })
+}
+
+/// The pod as if its spec asked for these resources.
+pub fn with(pod: &Arc<Pod>, resources: &Resources) -> Arc<Pod> {
+    match replaced(pod, resources) {
+        Cow::Borrowed(_) => pod.clone(),
+        Cow::Owned(pod) => Arc::new(pod),
+    }
+}
+
+/// As [`with`], for a pod that is not shared.
+pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
+    if same(&defined(pod), resources) {
+        return Cow::Borrowed(pod);
+    }
+    let mut pod = pod.clone();
+    if let Some(spec) = &mut pod.spec {
+        if let Some(own) = resources.get(POD_LEVEL) {
+            spec.resources = Some(own.clone()).filter(|r| *r != ResourceRequirements::default());
+        }
+        let init = spec.init_containers.iter_mut().flatten();
+        for container in init.chain(&mut spec.containers) {
+            if let Some(own) = resources.get(&container.name) {
+                container.resources = Some(own.clone());
+            }
+        }
+    }
+    Cow::Owned(pod)
+}
+
+fn read(directory: &Path) -> Option<Allocation> {
+    let text = std::fs::read(directory.join(FILE_NAME)).ok()?;
+    serde_json::from_slice(&text)
+        .inspect_err(|error| tracing::warn!(%error, path = %directory.display(), "failed to read the pod's allocated resources"))
+        .ok()
+}
+
+fn write(directory: &Path, allocation: &Allocation) -> std::io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let (path, text) = (directory.join(FILE_NAME), serde_json::to_vec(allocation)?);
+    Ok(atomic_file::write(&path, text, 0o644)?)
+}
+
+#[cfg(test)]
+#[path = "allocation_tests.rs"]
+mod tests;

@@ -1,0 +1,264 @@
+//! The cgroup tree above containers: `kubepods`, its QoS classes, one group for each pod. cgroup v1 and v2, by cgroupfs or systemd.
+//!
+//! Limits of a pod as a whole are set here; those of containers are the runtime's. A pod whose limits cannot be set runs without
+//! them rather than not at all, and `enforce` tries again.
+//!
+//! Upstream: `pkg/kubelet/cm`.
+
+mod driver;
+pub mod enforce;
+mod limit;
+mod name;
+mod orphans;
+mod private_socket;
+pub mod reserved;
+mod settings;
+mod systemd;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use component_metrics::{Component, DEFAULT_BUCKETS, HistogramVec};
+use k8s_openapi::api::core::v1::Pod;
+use node_core::config::AgentConfig;
+use node_core::requirements::{PodResources, pod_resources};
+use node_core::spec;
+use node_runtime::container_runtime::Runtime;
+use tokio::sync::{Mutex, Notify};
+
+pub use driver::Driver;
+use limit::Limit;
+pub(crate) use name::Cgroup;
+use settings::Settings;
+use tree::Tree;
+
+use crate::cgroups::reserved::{Reservations, Reserve};
+use crate::cpu_manager::CpuManager;
+use crate::machine::Machine;
+
+static DURATIONS: HistogramVec<1> = Component::Kubelet.histogram(
+    "kubelet_cgroup_manager_duration_seconds",
+    "Time to create, update or destroy a pod's cgroup",
+    ["operation_type"],
+    &DEFAULT_BUCKETS,
+);
+
+/// Why a limit is not in effect.
+#[derive(Debug, thiserror::Error)]
+enum CgroupError {
+    #[error("cannot write {}: {source}", path.display())]
+    File {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    #[error("systemd unit {slice}: {source}")]
+    Systemd {
+        slice: String,
+        source: private_socket::CallError,
+    },
+    #[error("{path} uses {used} bytes of memory; its limit of {limit} is set once it uses less")]
+    InUse { path: String, used: u64, limit: u64 },
+}
+
+/// The cgroup tree of this node.
+#[derive(Debug, Clone)]
+pub struct Cgroups {
+    tree: Tree,
+    /// The driver of new pods.
+    driver: Driver,
+    /// Whether somebody else may change the runtime's driver.
+    follows_runtime: bool,
+    settings: Settings,
+    cpu_manager: CpuManager,
+    /// Held while limits are set.
+    writing: Arc<Mutex<()>>,
+    requests_changed: Arc<Notify>,
+}
+
+/// The limit of processes on the whole node, if that runs in a container.
+pub(crate) fn root_pid_limit() -> Option<u64> {
+    Tree::detect().read("/", Limit::Pids(None))
+}
+
+impl Cgroups {
+    /// The tree without settings: enough to read it, and to remove pods.
+    pub fn detect(driver: Driver) -> Cgroups {
+        Cgroups {
+            tree: Tree::detect(),
+            driver,
+            follows_runtime: false,
+            settings: Settings::default(),
+            cpu_manager: CpuManager::default(),
+            writing: Arc::default(),
+            requests_changed: Arc::default(),
+        }
+    }
+
+    /// Asks the runtime for its driver, and limits `kubepods` before the first pod starts.
+    pub async fn open(config: &AgentConfig, machine: &Machine, runtime: &Runtime) -> Cgroups {
+        let own = runtime.cgroup_driver.map(Driver::from);
+        let configured = config.kubelet.cgroup_driver.map(Driver::from);
+        let driver = Driver::in_use(&runtime.cri, own, configured).await;
+        let reservations = Reservations::of(config, machine);
+        let cgroups = Cgroups {
+            follows_runtime: own != Some(driver),
+            settings: Settings::new(&config.kubelet, Reserve::capacity(machine), reservations),
+            cpu_manager: CpuManager::open(config, reservations.total().cpu_millis),
+            ..Cgroups::detect(driver)
+        };
+        tracing::info!(
+            ?driver,
+            unified = cgroups.tree.unified,
+            "found the cgroup tree"
+        );
+        // Until the pods are known, Burstable ones may have as much as they can have requested.
+        let burstable = i64::try_from(machine.cpus * 1000).unwrap_or(0);
+        // `enforce` tries again at once, and reports.
+        let _ = cgroups
+            .restore_shared(burstable, enforce::Lower::Raise)
+            .await;
+        cgroups
+    }
+
+    /// Whether limits are those of version 2.
+    pub fn is_unified(&self) -> bool {
+        self.tree.unified
+    }
+
+    pub fn driver(&self) -> Driver {
+        self.driver
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub fn cpu_manager(&self) -> &CpuManager {
+        &self.cpu_manager
+    }
+
+    /// containerd keeps the driver of a sandbox for all its containers, whatever its configuration says by now.
+    fn driver_of(&self, cgroup: &Cgroup) -> Driver {
+        let other = self.driver.other();
+        match cgroup {
+            Cgroup::Pod(..) if self.tree.exists(&cgroup.path(other)) => other,
+            _ => self.driver,
+        }
+    }
+
+    /// Where a cgroup is, below the root of the tree.
+    pub fn path(&self, cgroup: &Cgroup) -> String {
+        cgroup.path(self.driver_of(cgroup))
+    }
+
+    /// The directory with a controller's files for a [`Self::path`].
+    pub fn directory(&self, controller: &str, path: &str) -> PathBuf {
+        self.tree.directory(controller, path)
+    }
+
+    /// The `cgroup_parent` of a pod's containers.
+    pub fn pod_parent(&self, pod: &Pod) -> String {
+        let cgroup = Cgroup::of(pod);
+        match self.driver_of(&cgroup) {
+            Driver::Cgroupfs => cgroup.path(Driver::Cgroupfs),
+            Driver::Systemd => cgroup.slice(),
+        }
+    }
+
+    /// Prepares the pod's cgroup for a new sandbox.
+    pub async fn create_pod(&self, pod: &Pod) {
+        let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
+        let started = Instant::now();
+        self.remove(&cgroup, self.driver.other()).await;
+        self.set(pod, self.driver, pod_resources(pod)).await;
+        DURATIONS.with(["create"]).observe_since(started);
+    }
+
+    /// Sets what the pod as a whole may use.
+    pub async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
+        let _writing = self.writing.lock().await;
+        let started = Instant::now();
+        self.set(pod, self.driver_of(&Cgroup::of(pod)), sum).await;
+        DURATIONS.with(["update"]).observe_since(started);
+    }
+
+    /// Removes the pod's cgroup with what is below it, now empty.
+    pub async fn remove_pod(&self, uid: &str) {
+        let _writing = self.writing.lock().await;
+        let started = Instant::now();
+        for cgroup in Cgroup::candidates(uid) {
+            for driver in Driver::ALL {
+                self.remove(&cgroup, driver).await;
+            }
+        }
+        DURATIONS.with(["destroy"]).observe_since(started);
+    }
+
+    /// Has the CPU weights of the QoS classes follow the requests of their pods, soon.
+    pub fn update_qos_cgroups(&self) {
+        self.requests_changed.notify_one();
+    }
+
+    /// The memory that the pod uses now, in bytes.
+    pub fn pod_memory(&self, pod: &Pod) -> Option<i64> {
+        let used = self.tree.memory_usage(&self.path(&Cgroup::of(pod)))?;
+        i64::try_from(used).ok()
+    }
+
+    /// The CPUs that the kernel allows a container; None where the runtime keeps its cgroup elsewhere.
+    pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
+        let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));
+        let names = [id.to_owned(), format!("cri-containerd-{id}.scope")];
+        let read = |name| std::fs::read_to_string(of_pod.join(name).join("cpuset.cpus")).ok();
+        names.into_iter().find_map(read)
+    }
+
+    fn pod_limits(&self, pod: &Pod, sum: PodResources) -> Vec<Limit> {
+        let is_pinned = self.cpu_manager.has_exclusive_cpus(spec::uid(pod));
+        self.settings.pod_limits(sum, is_pinned)
+    }
+
+    /// The limits as far as the kernel and the driver can keep them.
+    fn expressible(&self, driver: Driver, mut limits: Vec<Limit>) -> Vec<Limit> {
+        limits.retain(|limit| self.tree.supports(*limit));
+        match driver {
+            Driver::Cgroupfs => limits,
+            Driver::Systemd => limits.into_iter().map(Limit::rounded_for_systemd).collect(),
+        }
+    }
+
+    async fn set(&self, pod: &Pod, driver: Driver, sum: PodResources) {
+        let limits = self.expressible(driver, self.pod_limits(pod, sum));
+        if let Err(error) = self.apply(&Cgroup::of(pod), driver, &limits).await {
+            tracing::warn!(%error, "failed to set the limits of the pod's cgroup");
+        }
+    }
+
+    async fn apply(
+        &self,
+        cgroup: &Cgroup,
+        driver: Driver,
+        limits: &[Limit],
+    ) -> Result<(), CgroupError> {
+        match driver {
+            Driver::Cgroupfs => self.tree.apply(&cgroup.path(driver), limits),
+            Driver::Systemd => systemd::apply(&cgroup.slice(), self.tree.unified, limits).await,
+        }
+    }
+
+    async fn remove(&self, cgroup: &Cgroup, driver: Driver) {
+        let path = cgroup.path(driver);
+        if driver == Driver::Systemd
+            && self.tree.exists(&path)
+            && let Err(error) = systemd::stop(&cgroup.slice()).await
+        {
+            tracing::warn!(%error, "failed to stop the pod's slice");
+        }
+        // In cgroup v1 the runtime has also made it in the hierarchies that systemd leaves alone.
+        self.tree.remove(&path);
+    }
+}

@@ -1,0 +1,185 @@
+//! Which cgroup driver the node uses: the runtime's. For the agent's own containerd that is systemd's where systemd runs, but not
+//! before the pods of another driver have ended (ADR 0074).
+
+use std::path::Path;
+use std::time::Duration;
+
+use k8s_cri::v1 as cri;
+use node_core::config::CgroupDriver;
+use node_runtime::cri::Cri;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::tree::{Tree, subdirectories};
+use super::{Cgroup, systemd};
+
+/// How long a containerd with another driver may take to be replaced.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(200);
+/// Below the agent's directory, with a folder for each pod. The second is that of the first release.
+const PODS_DIRS: [&str; 2] = ["kubelet/pods", "pods"];
+
+/// Who makes cgroups: the agent and the runtime themselves, or systemd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Driver {
+    Cgroupfs,
+    Systemd,
+}
+
+impl From<CgroupDriver> for Driver {
+    fn from(setting: CgroupDriver) -> Driver {
+        match setting {
+            CgroupDriver::Cgroupfs => Driver::Cgroupfs,
+            CgroupDriver::Systemd => Driver::Systemd,
+        }
+    }
+}
+
+impl Driver {
+    pub(super) const ALL: [Driver; 2] = [Driver::Cgroupfs, Driver::Systemd];
+
+    pub(super) fn other(self) -> Driver {
+        match self {
+            Driver::Cgroupfs => Driver::Systemd,
+            Driver::Systemd => Driver::Cgroupfs,
+        }
+    }
+
+    /// The driver that the agent's containerd is configured with, for one run of the agent.
+    pub fn for_own_runtime(agent_dir: &Path, wanted: Option<CgroupDriver>) -> CgroupDriver {
+        let wanted = match wanted {
+            Some(setting) => setting.into(),
+            None if systemd::is_running() => Driver::Systemd,
+            None => Driver::Cgroupfs,
+        };
+        let driver = choose(&Tree::detect(), agent_dir, wanted);
+        if driver != wanted {
+            tracing::info!(
+                ?driver,
+                next = ?wanted,
+                "keeping the cgroup driver of the running pods until the next boot"
+            );
+        }
+        match driver {
+            Driver::Cgroupfs => CgroupDriver::Cgroupfs,
+            Driver::Systemd => CgroupDriver::Systemd,
+        }
+    }
+
+    /// The runtime's driver. `expected` is that of the agent's own containerd, which may be about to replace one with another.
+    pub(super) async fn in_use(
+        runtime: &Cri,
+        expected: Option<Driver>,
+        configured: Option<Driver>,
+    ) -> Driver {
+        let deadline = Instant::now() + REPLACEMENT_TIMEOUT;
+        loop {
+            let is_late = Instant::now() >= deadline;
+            match Driver::reported(runtime).await {
+                Ok(Some(found)) if is_late || expected.is_none_or(|e| e == found) => {
+                    if expected
+                        .or(configured)
+                        .is_some_and(|wanted| wanted != found)
+                    {
+                        tracing::warn!(driver = ?found, "using the runtime's cgroup driver instead of the configured one");
+                    }
+                    return found;
+                }
+                Ok(None) => break,
+                Err(_) if is_late => break,
+                _ => tokio::time::sleep(RETRY).await,
+            }
+        }
+        expected.or(configured).unwrap_or(Driver::Cgroupfs)
+    }
+
+    /// What the runtime says, if anything. containerd before 2.0 says it only in its configuration.
+    pub(super) async fn reported(runtime: &Cri) -> Result<Option<Driver>, tonic::Status> {
+        if let Ok(reply) = runtime.runtime_config().await
+            && let Some(linux) = reply.linux
+        {
+            return Ok(Some(match linux.cgroup_driver() {
+                cri::CgroupDriver::Systemd => Driver::Systemd,
+                cri::CgroupDriver::Cgroupfs => Driver::Cgroupfs,
+            }));
+        }
+        let status = runtime.status(true).await?;
+        Ok(status
+            .info
+            .get("config")
+            .and_then(|text| of_containerd(text)))
+    }
+}
+
+/// The kernel remembers the driver of running pods, and forgets it at a reboot.
+fn choose(tree: &Tree, agent_dir: &Path, wanted: Driver) -> Driver {
+    let folders = PODS_DIRS.map(|pods| subdirectories(&agent_dir.join(pods)));
+    let uids = folders.into_iter().flatten();
+    let uids = uids.filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned()));
+    let cgroups: Vec<Cgroup> = uids.flat_map(|uid| Cgroup::candidates(&uid)).collect();
+    let has_pods = |driver: &Driver| cgroups.iter().any(|c| tree.exists(&c.path(*driver)));
+    let in_order = [wanted, wanted.other()];
+    in_order.into_iter().find(has_pods).unwrap_or(wanted)
+}
+
+/// The default runtime decides, or runc if that one has no such option.
+fn of_containerd(config: &str) -> Option<Driver> {
+    let config: Value = serde_json::from_str(config).ok()?;
+    let containerd = config.get("containerd")?;
+    let names = [containerd["defaultRuntimeName"].as_str(), Some("runc")];
+    let option = |name: &str| containerd["runtimes"][name]["options"]["SystemdCgroup"].as_bool();
+    Some(match names.into_iter().flatten().find_map(option) {
+        Some(true) => Driver::Systemd,
+        _ => Driver::Cgroupfs,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use node_core::requirements::QosClass;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn running_pods_keep_their_driver() {
+        let (fs, sd) = (Driver::Cgroupfs, Driver::Systemd);
+        let cases = [
+            (vec![], sd, sd),
+            (vec![("ours", fs)], sd, fs),
+            (vec![("ours", sd)], fs, sd),
+            (vec![("another-nodes", fs)], sd, sd),
+            (vec![("ours", fs), ("second", sd)], sd, sd),
+            (vec![("ours", fs), ("second", sd)], fs, fs),
+        ];
+        for (running, wanted, expected) in cases {
+            let (root, agent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            for uid in ["ours", "second"] {
+                std::fs::create_dir_all(agent.path().join(PODS_DIRS[0]).join(uid)).unwrap();
+            }
+            let tree = Tree::at(root.path().into());
+            for (uid, driver) in &running {
+                let path = Cgroup::Pod(QosClass::Burstable, uid.to_string()).path(*driver);
+                std::fs::create_dir_all(tree.directory("memory", &path)).unwrap();
+            }
+            assert_eq!(choose(&tree, agent.path(), wanted), expected, "{running:?}");
+        }
+    }
+
+    #[test]
+    fn containerd_1_names_it_in_its_default_runtime() {
+        let found = |default: &str| {
+            let runtimes = json!({
+                "runc": {"options": {"SystemdCgroup": true}},
+                "crun": {"options": {"SystemdCgroup": false}},
+                "kata": {"options": null},
+            });
+            let config =
+                json!({"containerd": {"defaultRuntimeName": default, "runtimes": runtimes}});
+            of_containerd(&config.to_string())
+        };
+        assert_eq!(found("crun"), Some(Driver::Cgroupfs));
+        assert_eq!(found("kata"), Some(Driver::Systemd));
+        assert_eq!(of_containerd("{}"), None);
+    }
+}

@@ -1,0 +1,104 @@
+//! The cgroups above containers, and their names under each driver. Pure.
+//!
+//! Upstream: `pkg/kubelet/cm/cgroup_manager_linux.go`.
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::requirements::{QosClass, qos_class};
+use node_core::spec;
+
+use super::Driver;
+
+pub(super) const CLASSES: [QosClass; 3] = [
+    QosClass::Guaranteed,
+    QosClass::Burstable,
+    QosClass::BestEffort,
+];
+
+/// A cgroup of the agent's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cgroup {
+    /// `kubepods`: all pods together.
+    Pods,
+    /// Guaranteed pods have no cgroup of their class: for them this is `kubepods`.
+    Class(QosClass),
+    /// With the pod's uid.
+    Pod(QosClass, String),
+}
+
+impl Cgroup {
+    pub fn of(pod: &Pod) -> Cgroup {
+        Cgroup::Pod(qos_class(pod), spec::uid(pod).to_owned())
+    }
+
+    /// Where a pod may be of which only the uid is known.
+    pub(super) fn candidates(uid: &str) -> [Cgroup; 3] {
+        CLASSES.map(|class| Cgroup::Pod(class, uid.to_owned()))
+    }
+
+    fn components(&self) -> Vec<String> {
+        let (class, uid) = match self {
+            Cgroup::Pods => (QosClass::Guaranteed, None),
+            Cgroup::Class(class) => (*class, None),
+            Cgroup::Pod(class, uid) => (*class, Some(format!("pod{uid}"))),
+        };
+        let class = match class {
+            QosClass::Guaranteed => None,
+            QosClass::Burstable => Some("burstable".to_owned()),
+            QosClass::BestEffort => Some("besteffort".to_owned()),
+        };
+        let all = [Some("kubepods".to_owned()), class, uid];
+        all.into_iter().flatten().collect()
+    }
+
+    /// The systemd unit.
+    pub(super) fn slice(&self) -> String {
+        slice(&self.components())
+    }
+
+    /// Below the root of the tree, with a leading slash.
+    pub(super) fn path(&self, driver: Driver) -> String {
+        let components = self.components();
+        let directory = |index: usize| match driver {
+            Driver::Cgroupfs => format!("/{}", components[index]),
+            Driver::Systemd => format!("/{}", slice(&components[..=index])),
+        };
+        (0..components.len()).map(directory).collect()
+    }
+}
+
+/// A dash in a slice's name means a level of the tree.
+fn slice(components: &[String]) -> String {
+    let escaped: Vec<String> = components.iter().map(|c| c.replace('-', "_")).collect();
+    format!("{}.slice", escaped.join("-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_the_kubelets() {
+        for (cgroup, cgroupfs, systemd) in [
+            (Cgroup::Pods, "/kubepods", "/kubepods.slice"),
+            (
+                Cgroup::Pod(QosClass::Guaranteed, "a-b".into()),
+                "/kubepods/poda-b",
+                "/kubepods.slice/kubepods-poda_b.slice",
+            ),
+            (
+                Cgroup::Class(QosClass::BestEffort),
+                "/kubepods/besteffort",
+                "/kubepods.slice/kubepods-besteffort.slice",
+            ),
+            (
+                Cgroup::Pod(QosClass::Burstable, "a-b".into()),
+                "/kubepods/burstable/poda-b",
+                "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-poda_b.slice",
+            ),
+        ] {
+            assert_eq!(cgroup.path(Driver::Cgroupfs), cgroupfs);
+            assert_eq!(cgroup.path(Driver::Systemd), systemd);
+            assert!(systemd.ends_with(&format!("/{}", cgroup.slice())));
+        }
+    }
+}

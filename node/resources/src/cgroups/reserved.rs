@@ -1,0 +1,261 @@
+//! What is reserved for the system and for Xebec, and so withheld from pods. Pure except for [`pid_capacity`].
+//!
+//! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which has no defaults.
+
+use node_core::config::{AgentConfig, CpuManagerPolicy, KubeletConfig, Reserved};
+use node_core::thresholds::Resource;
+
+use crate::cgroups::root_pid_limit;
+use crate::machine::Machine;
+
+const MI: u64 = 1 << 20;
+/// Enough threads for the system, and for the shims of 110 pods.
+const DEFAULT_PIDS: u64 = 2000;
+/// The static policy needs a CPU that no container has for itself. Any amount reserves a whole one.
+const DEFAULT_STATIC_CPU_MILLIS: u64 = 100;
+
+/// An amount of each resource that can be reserved.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Reserve {
+    pub cpu_millis: u64,
+    pub memory_bytes: u64,
+    pub ephemeral_storage_bytes: u64,
+    pub pids: u64,
+}
+
+impl Reserve {
+    /// All that the machine has.
+    pub fn capacity(machine: &Machine) -> Reserve {
+        Reserve {
+            cpu_millis: machine.cpus * 1000,
+            memory_bytes: machine.memory_bytes,
+            ephemeral_storage_bytes: machine.disk_bytes,
+            pids: pid_capacity(),
+        }
+    }
+
+    fn named(reserved: &Reserved) -> Reserve {
+        let value = |resource| reserved.value(resource).unwrap_or(0);
+        Reserve {
+            cpu_millis: reserved.cpu_millis().unwrap_or(0),
+            memory_bytes: value("memory"),
+            ephemeral_storage_bytes: value("ephemeral-storage"),
+            pids: value("pid"),
+        }
+    }
+
+    fn combine(self, other: Reserve, with: fn(u64, u64) -> u64) -> Reserve {
+        Reserve {
+            cpu_millis: with(self.cpu_millis, other.cpu_millis),
+            memory_bytes: with(self.memory_bytes, other.memory_bytes),
+            ephemeral_storage_bytes: with(
+                self.ephemeral_storage_bytes,
+                other.ephemeral_storage_bytes,
+            ),
+            pids: with(self.pids, other.pids),
+        }
+    }
+
+    pub fn without(self, other: Reserve) -> Reserve {
+        self.combine(other, u64::saturating_sub)
+    }
+}
+
+/// `--system-reserved` and `--kube-reserved` as they are in effect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Reservations {
+    pub system: Reserve,
+    pub kube: Reserve,
+}
+
+/// Reservations that leave pods nothing.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "--system-reserved and --kube-reserved reserve {reserved}{unit} of {resource}, and the machine has {capacity}{unit}: reserve less"
+)]
+pub struct OverReserved {
+    resource: &'static str,
+    unit: &'static str,
+    reserved: u64,
+    capacity: u64,
+}
+
+impl Reservations {
+    pub fn of(config: &AgentConfig, machine: &Machine) -> Reservations {
+        let is_master = config.settings.is_some();
+        Reservations::new(&config.kubelet, Reserve::capacity(machine), is_master)
+    }
+
+    /// A resource that neither flag names gets its default. One that is named is reserved exactly as by a kubelet.
+    fn new(config: &KubeletConfig, capacity: Reserve, is_master: bool) -> Reservations {
+        let flags = [&config.system_reserved, &config.kube_reserved];
+        let is_named = |resource| flags.iter().any(|flag| flag.value(resource).is_some());
+        let [mut system, mut kube] = flags.map(Reserve::named);
+        if !is_named("memory") {
+            kube.memory_bytes = default_memory(capacity.memory_bytes, is_master);
+        }
+        if !is_named("pid") {
+            kube.pids = DEFAULT_PIDS.min(capacity.pids / 4);
+        }
+        if !config.reserved_system_cpus.is_empty() {
+            system.cpu_millis = config.reserved_system_cpus.len() as u64 * 1000;
+            kube.cpu_millis = 0;
+        } else if !is_named("cpu") && config.cpu_manager_policy == CpuManagerPolicy::Static {
+            kube.cpu_millis = DEFAULT_STATIC_CPU_MILLIS;
+        }
+        Reservations { system, kube }
+    }
+
+    pub fn total(&self) -> Reserve {
+        self.system.combine(self.kube, u64::saturating_add)
+    }
+
+    /// A capacity that could not be read is not checked.
+    pub fn check(&self, capacity: Reserve) -> Result<(), OverReserved> {
+        type Row = (&'static str, &'static str, fn(Reserve) -> u64);
+        let rows: [Row; 4] = [
+            ("cpu", "m", |r| r.cpu_millis),
+            ("memory", " bytes", |r| r.memory_bytes),
+            ("ephemeral-storage", " bytes", |r| r.ephemeral_storage_bytes),
+            ("pid", "", |r| r.pids),
+        ];
+        for (resource, unit, amount) in rows {
+            let (reserved, capacity) = (amount(self.total()), amount(capacity));
+            // Pods that request no CPU still run when all of it is reserved.
+            let is_too_much = reserved > capacity || reserved == capacity && resource != "cpu";
+            if capacity > 0 && is_too_much {
+                return Err(OverReserved {
+                    resource,
+                    unit,
+                    reserved,
+                    capacity,
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// For the kernel, the system's services, containerd and the agent; on a master also for the store and the API server. The part that
+/// grows with the machine is for what grows with its pods: shims, and objects in the store.
+fn default_memory(capacity: u64, is_master: bool) -> u64 {
+    let (base, percent, most) = match is_master {
+        true => (320 * MI, 8, 2048 * MI),
+        false => (192 * MI, 4, 1024 * MI),
+    };
+    let bytes = (base + capacity / 100 * percent).min(most);
+    bytes.min(capacity / 2) / MI * MI
+}
+
+/// How many processes and threads the node can have; 0 if that is unknown.
+pub(crate) fn pid_capacity() -> u64 {
+    let limits = ["pid_max", "threads-max"].map(|name| {
+        let text = std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?;
+        text.trim().parse::<u64>().ok()
+    });
+    let limits = limits.into_iter().chain([root_pid_limit()]);
+    limits.flatten().min().unwrap_or(0)
+}
+
+/// What pods may use: millicores, bytes of memory, bytes of disk.
+///
+/// What is reserved, and what must stay free, is not for pods, as the kubelet counts.
+pub fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
+    let reserve = Reservations::of(config, machine).total();
+    let left = |resource, all: u64, reserved: u64| {
+        let threshold = config.kubelet.eviction_hard.least(resource, all);
+        all.saturating_sub(reserved).saturating_sub(threshold)
+    };
+    (
+        (machine.cpus * 1000).saturating_sub(reserve.cpu_millis),
+        left(Resource::Memory, machine.memory_bytes, reserve.memory_bytes),
+        left(
+            Resource::Disk,
+            machine.disk_bytes,
+            reserve.ephemeral_storage_bytes,
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use component_helpers::Quantity;
+
+    use super::*;
+
+    fn machine(memory_mi: u64) -> Reserve {
+        Reserve {
+            cpu_millis: 2000,
+            memory_bytes: memory_mi * MI,
+            ephemeral_storage_bytes: 10_000 * MI,
+            pids: 32_768,
+        }
+    }
+
+    fn config(system: &[(&str, &str)], kube: &[(&str, &str)]) -> KubeletConfig {
+        let reserved = |pairs: &[(&str, &str)]| {
+            let one = |(name, text): &(&str, &str)| {
+                (name.to_string(), Quantity::parse(text).expect("a quantity"))
+            };
+            Reserved(pairs.iter().map(one).collect())
+        };
+        KubeletConfig {
+            system_reserved: reserved(system),
+            kube_reserved: reserved(kube),
+            ..Default::default()
+        }
+    }
+
+    /// The table of docs/resources.md.
+    #[test]
+    fn the_default_grows_with_the_machine_and_leaves_pods_half() {
+        for (memory, agent, master) in [
+            (256, 128, 128),
+            (1024, 232, 401),
+            (4096, 355, 647),
+            (16_384, 847, 1630),
+            (65_536, 1024, 2048),
+        ] {
+            let reserved = [false, true].map(|is_master| {
+                let found = Reservations::new(&config(&[], &[]), machine(memory), is_master);
+                assert_eq!(found.check(machine(memory)), Ok(()));
+                found.total().memory_bytes / MI
+            });
+            assert_eq!(reserved, [agent, master], "{memory} Mi");
+        }
+    }
+
+    #[test]
+    fn a_named_resource_has_no_default() {
+        let total = |config| Reservations::new(&config, machine(1024), true).total();
+        let both = total(config(
+            &[("memory", "10Mi"), ("cpu", "100m")],
+            &[("cpu", "1"), ("ephemeral-storage", "1Gi")],
+        ));
+        let expected = Reserve {
+            cpu_millis: 1100,
+            memory_bytes: 10 * MI,
+            ephemeral_storage_bytes: 1024 * MI,
+            pids: DEFAULT_PIDS,
+        };
+        assert_eq!(both, expected);
+        let none = total(config(&[], &[("memory", "0"), ("pid", "0")]));
+        assert_eq!(none, Reserve::default());
+    }
+
+    #[test]
+    fn reserved_cpus_replace_the_amount() {
+        let mut config = config(&[], &[("cpu", "300m")]);
+        config.reserved_system_cpus = vec![1];
+        let found = Reservations::new(&config, machine(1024), false);
+        assert_eq!((found.system.cpu_millis, found.kube.cpu_millis), (1000, 0));
+    }
+
+    #[test]
+    fn too_much_is_named() {
+        let config = config(&[("memory", "1Mi")], &[("memory", "1Mi")]);
+        let error = Reservations::new(&config, machine(2), false).check(machine(2));
+        let text = error.expect_err("nothing is left").to_string();
+        assert!(text.contains("reserve 2097152 bytes of memory"), "{text}");
+    }
+}

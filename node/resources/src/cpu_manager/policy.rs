@@ -1,0 +1,180 @@
+//! The static policy: which containers get CPUs of their own, and which CPUs. Pure.
+//!
+//! Upstream: `pkg/kubelet/cm/cpumanager/policy_static.go`.
+
+use std::collections::BTreeMap;
+
+use corev1_helpers::quantity::milli;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use node_core::config::CpuManagerPolicyOptions;
+use node_core::requirements::{QosClass, qos_class, request};
+use node_core::spec;
+
+use super::CpuSet;
+use super::topology::Topology;
+
+/// The exclusive CPUs of one pod, by container.
+pub(super) type Assignment = BTreeMap<String, CpuSet>;
+/// By pod uid.
+pub(super) type Assignments = BTreeMap<String, Assignment>;
+
+/// Why a pod gets no CPUs, in the kubelet's words.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AdmitError {
+    #[error(
+        "Allocate failed due to not enough cpus available to satisfy request: requested={requested}, available={available}, which is unexpected"
+    )]
+    NotEnough { requested: usize, available: usize },
+    #[error(
+        "SMT Alignment Error: requested {requested} cpus not multiple cpus per core = {per_core}"
+    )]
+    PartialCore { requested: usize, per_core: usize },
+    #[error(
+        "SMT Alignment Error: not enough free physical CPUs: available physical CPUs = {available}, requested CPUs = {requested}, CPUs per core = {per_core}"
+    )]
+    NotEnoughCores {
+        requested: usize,
+        available: usize,
+        per_core: usize,
+    },
+}
+
+impl AdmitError {
+    /// The reason in the pod's status.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            AdmitError::NotEnough { .. } => "UnexpectedAdmissionError",
+            AdmitError::PartialCore { .. } | AdmitError::NotEnoughCores { .. } => {
+                "SMTAlignmentError"
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct StaticPolicy {
+    pub(super) topology: Topology,
+    /// Never exclusive.
+    pub(super) reserved: CpuSet,
+    pub(super) options: CpuManagerPolicyOptions,
+}
+
+/// How many exclusive CPUs each container gets, in the order of their start: whole CPUs in a Guaranteed pod without pod-level resources.
+pub(super) fn wanted(pod: &Pod) -> Vec<(&Container, usize)> {
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+    let lists = of_pod.into_iter().flat_map(|r| [&r.requests, &r.limits]);
+    if lists.flatten().any(|list| !list.is_empty()) || qos_class(pod) != QosClass::Guaranteed {
+        return Vec::new();
+    }
+    let containers = spec::init_containers(pod)
+        .iter()
+        .chain(spec::containers(pod));
+    let whole = containers.filter_map(|container| {
+        let millis = usize::try_from(milli(&request(container, "cpu")?)).ok()?;
+        (millis > 0 && millis.is_multiple_of(1000)).then_some((container, millis / 1000))
+    });
+    whole.collect()
+}
+
+pub(super) fn union<'a>(sets: impl IntoIterator<Item = &'a CpuSet>) -> CpuSet {
+    sets.into_iter().flat_map(CpuSet::iter).collect()
+}
+
+impl StaticPolicy {
+    /// The CPUs that can become exclusive.
+    pub(super) fn allocatable(&self) -> CpuSet {
+        &self.topology.cpus - &self.reserved
+    }
+
+    fn free(&self, assignments: &Assignments) -> CpuSet {
+        &self.allocatable() - &union(assignments.values().flat_map(BTreeMap::values))
+    }
+
+    /// Where all other containers run. Never empty: the kernel would read that as all CPUs.
+    pub(super) fn shared_pool(&self, assignments: &Assignments) -> CpuSet {
+        let free = self.free(assignments);
+        if self.options.strict_cpu_reservation && !free.is_empty() {
+            return free;
+        }
+        &free | &self.reserved
+    }
+
+    /// The pod's CPUs: those that it has, if they still are what it asks for.
+    pub(super) fn assign(
+        &self,
+        pod: &Pod,
+        assignments: &Assignments,
+    ) -> Result<Assignment, AdmitError> {
+        let wanted = wanted(pod);
+        let had = assignments.get(spec::uid(pod)).cloned().unwrap_or_default();
+        let has = |(container, count): &(&Container, usize)| {
+            had.get(&container.name).is_some_and(|c| c.len() == *count)
+        };
+        if had.len() == wanted.len() && wanted.iter().all(has) {
+            return Ok(had);
+        }
+        let mut free = &self.free(assignments) | &union(had.values());
+        // Those of init containers that have ended by then. They go first, so the pod holds no more than the scheduler counts.
+        let mut reusable = CpuSet::default();
+        let mut assignment = Assignment::new();
+        for (container, count) in wanted {
+            let cpus = self.take(&reusable, &free, count)?;
+            free = &free - &cpus;
+            let is_init = spec::init_containers(pod)
+                .iter()
+                .any(|c| c.name == container.name);
+            reusable = match is_init && !spec::is_sidecar(container) {
+                true => &reusable | &cpus,
+                false => &reusable - &cpus,
+            };
+            assignment.insert(container.name.clone(), cpus);
+        }
+        Ok(assignment)
+    }
+
+    fn take(
+        &self,
+        reusable: &CpuSet,
+        free: &CpuSet,
+        requested: usize,
+    ) -> Result<CpuSet, AdmitError> {
+        let topology = &self.topology;
+        let take = |free: &CpuSet| match requested.checked_sub(reusable.len()) {
+            Some(more) => Some(reusable | &topology.take(free, more)?),
+            None => topology.take(reusable, requested),
+        };
+        if !self.options.full_pcpus_only {
+            return take(free).ok_or(AdmitError::NotEnough {
+                requested,
+                available: free.len() + reusable.len(),
+            });
+        }
+        let per_core = topology.cpus_per_core();
+        if !requested.is_multiple_of(per_core) {
+            return Err(AdmitError::PartialCore {
+                requested,
+                per_core,
+            });
+        }
+        let free = topology.whole_cores(free);
+        let whole = take(&free).filter(|cpus| topology.whole_cores(cpus) == *cpus);
+        whole.ok_or(AdmitError::NotEnoughCores {
+            requested,
+            available: free.len() + reusable.len(),
+            per_core,
+        })
+    }
+
+    /// Drops from a checkpoint the pods whose CPUs are gone, reserved or another's by now. They get new ones when they are added.
+    pub(super) fn validate(&self, assignments: &mut Assignments) {
+        let mut free = self.allocatable();
+        assignments.retain(|_, assignment| {
+            let cpus = union(assignment.values());
+            let is_valid = cpus.is_subset(&free);
+            if is_valid {
+                free = &free - &cpus;
+            }
+            is_valid
+        });
+    }
+}

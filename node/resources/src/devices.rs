@@ -1,0 +1,239 @@
+//! Devices for containers: from device plugins (`plugins`) and from the drivers of ResourceClaims (`dra`), and the API that tells
+//! who has which (`pod_resources`).
+//!
+//! A pod's worker asks for its devices before it creates the sandbox, and gives them back when all containers have stopped. Until then
+//! no other pod gets them, whatever the API says of the first. Who has what is checkpointed before a container can use it, and is
+//! written on the container too (`recovery`), so a lost checkpoint gives no device a second owner (ADR 0078).
+//!
+//! Upstream: `pkg/kubelet/cm/container_manager_linux.go`.
+
+mod checkpoint;
+mod dra;
+mod plugins;
+mod pod_resources;
+mod recovery;
+mod run_options;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use node_core::config::AgentConfig;
+use node_core::pod_set::PodSet;
+use node_core::spec;
+use node_core::tasks::Tasks;
+use node_runtime::cri::{Cri, describe};
+use node_runtime::plugin_manager::PluginManager;
+use node_volumes::Volumes;
+use tokio::sync::{OnceCell, watch};
+use tonic::Status;
+
+use crate::allocation::Allocations;
+use dra::Dra;
+pub use dra::is_backed_by_dra;
+pub use plugins::Capacities;
+use plugins::DevicePlugins;
+pub use run_options::RunOptions;
+
+/// Wait before what a pod of an earlier run has left is released again.
+const RELEASE_RETRY: Duration = Duration::from_secs(10);
+
+/// What the management of devices needs from the rest of the agent.
+pub struct Dependencies {
+    pub config: Arc<AgentConfig>,
+    pub volumes: Arc<Volumes>,
+    pub allocations: Arc<Allocations>,
+    pub node: watch::Sender<Arc<Node>>,
+    pub devices: Arc<Devices>,
+}
+
+/// Why a pod or a container does not get its devices, or cannot give them back.
+#[derive(Debug, thiserror::Error)]
+pub enum DeviceError {
+    #[error(transparent)]
+    Plugin(#[from] plugins::AllocateError),
+    /// The pod has waited long enough, and fails as a kubelet's does at once.
+    #[error("Allocate failed due to {0}, which is unexpected")]
+    Unavailable(plugins::AllocateError),
+    #[error("prepare dynamic resources: {0}")]
+    Prepare(dra::ClaimError),
+    #[error("unprepare dynamic resources: {0}")]
+    Unprepare(dra::ClaimError),
+    #[error(transparent)]
+    NoCdi(#[from] run_options::NoCdi),
+    #[error("failed to ask the container runtime: {}", describe(.0))]
+    Runtime(Box<Status>),
+}
+
+impl From<Status> for DeviceError {
+    fn from(status: Status) -> Self {
+        Self::Runtime(Box::new(status))
+    }
+}
+
+/// The node's devices, and the pods that have them.
+pub struct Devices {
+    plugins: Arc<DevicePlugins>,
+    dra: Arc<Dra>,
+    cri: Cri,
+    /// Set once the checkpoints have been compared with the runtime's containers.
+    recovered: OnceCell<()>,
+    /// Signals that a plugin, a driver or the health of a device has changed.
+    changes: watch::Sender<()>,
+}
+
+impl Devices {
+    /// As the checkpoints in `directory` have them.
+    pub fn load(directory: &Path, boot_id: &str, client: kube::Client, cri: Cri) -> Devices {
+        let changes = watch::Sender::new(());
+        Devices {
+            plugins: Arc::new(DevicePlugins::load(directory, boot_id, changes.clone())),
+            dra: Arc::new(Dra::load(directory, boot_id, client, changes.clone())),
+            cri,
+            recovered: OnceCell::new(),
+            changes,
+        }
+    }
+
+    /// What device plugins add to the Node's capacity.
+    pub fn capacities(&self) -> watch::Receiver<Capacities> {
+        self.plugins.capacities()
+    }
+
+    /// Allocates the pod's devices and prepares its claims. None of its containers may be running.
+    pub async fn prepare(&self, pod: &Pod) -> Result<(), DeviceError> {
+        if !may_use_devices(pod) {
+            return Ok(());
+        }
+        self.recover().await?;
+        let allocated = self.plugins.allocate(pod).await;
+        if self.plugins.has_waited_too_long(pod, allocated.is_err()) {
+            return allocated.map_err(DeviceError::Unavailable);
+        }
+        allocated?;
+        self.dra.prepare(pod).await.map_err(DeviceError::Prepare)
+    }
+
+    /// What the container is to be created with. To be called before each start: a plugin may reset its devices then.
+    pub async fn run_options(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<RunOptions, DeviceError> {
+        if !may_use_devices(pod) {
+            return Ok(RunOptions::default());
+        }
+        self.recover().await?;
+        self.dra.prepare(pod).await.map_err(DeviceError::Prepare)?;
+        let mut options = self.plugins.pre_start(pod, container).await?;
+        options.add_cdi_devices(self.dra.cdi_devices(pod, container));
+        if !options.cdi_devices.is_empty() {
+            let (version, status) = (self.cri.version().await?, self.cri.status(true).await?);
+            options.check_cdi(&version, &status)?;
+        }
+        options.annotations.extend(self.annotation(pod, container));
+        Ok(options)
+    }
+
+    /// Frees what the pod has. None of its containers may be running.
+    pub async fn release(&self, uid: &str) -> Result<(), DeviceError> {
+        // One that is under way must not bring the pod back. A later one does not see it.
+        let _ = self.recover().await;
+        self.plugins.release(uid);
+        let unprepared = self.dra.unprepare(uid).await;
+        unprepared.map_err(DeviceError::Unprepare)
+    }
+
+    /// Whether the pod has anything to release.
+    pub fn holds(&self, uid: &str) -> bool {
+        self.owners().iter().any(|owner| owner == uid)
+    }
+
+    fn owners(&self) -> Vec<String> {
+        [self.plugins.owners(), self.dra.owners()].concat()
+    }
+
+    /// Sets `allocatedResourcesStatus` of the pod's containers.
+    pub fn add_health(&self, pod: &Pod, status: &mut PodStatus) {
+        if !may_use_devices(pod) {
+            return;
+        }
+        for status in status.container_statuses.iter_mut().flatten() {
+            let Some(container) = spec::container(pod, &status.name) else {
+                continue;
+            };
+            let mut all = self.plugins.health(pod, container);
+            all.extend(self.dra.health(pod, container));
+            status.allocated_resources_status = Some(all).filter(|all| !all.is_empty());
+        }
+    }
+
+    /// Has the owners of devices report their health whenever that changes. Never returns.
+    async fn wake_owners(&self, pods: &dyn PodSet) {
+        let mut changes = self.changes.subscribe();
+        loop {
+            for uid in self.owners() {
+                pods.wake(&uid);
+            }
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Releases what the checkpoints have of pods that no worker will end.
+    async fn release_orphans(&self, pods: &dyn PodSet) {
+        while self.recover().await.is_err() {
+            tokio::time::sleep(RELEASE_RETRY).await;
+        }
+        pods.synced().await;
+        let (owners, known) = (self.owners(), pods.list());
+        let is_known = |uid: &String| known.iter().any(|pod| spec::uid(pod) == uid);
+        let orphans = owners.into_iter().filter(|uid| !is_known(uid));
+        let release = |uid: String| async move {
+            while let Err(error) = self.release(&uid).await {
+                tracing::warn!(%error, uid, "failed to release the devices of an orphaned pod");
+                tokio::time::sleep(RELEASE_RETRY).await;
+            }
+        };
+        let releases: Vec<_> = orphans.map(release).collect();
+        futures::future::join_all(releases).await;
+    }
+}
+
+/// Whether the pod has a claim or an extended resource. Other pods cost nothing here.
+fn may_use_devices(pod: &Pod) -> bool {
+    let claims = pod.spec.iter().flat_map(|spec| &spec.resource_claims);
+    let resources = spec::all_containers(pod).flat_map(|container| &container.resources);
+    let mut names = resources.flat_map(|r| r.limits.iter().flatten());
+    claims.flatten().next().is_some() || names.any(|(name, _)| name.contains('/'))
+}
+
+/// Opens the sockets for plugins of all types and for the pod-resources API, and starts what looks after devices.
+pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>, pods: &Arc<dyn PodSet>) {
+    let (devices, directory) = (&deps.devices, deps.volumes.kubelet_dir());
+    let registry = plugins::Registry::new(&devices.plugins, directory, &tasks.stop);
+    let manager = PluginManager {
+        directory: directory.registry(),
+        handlers: vec![
+            deps.volumes.plugin_handler(),
+            devices.dra.plugin_handler(directory),
+            Arc::new(registry.clone()),
+        ],
+    };
+    tasks.supervise("plugin-manager", manager, PluginManager::run);
+    tasks.keep_running("device-plugin-socket", registry, plugins::Registry::serve);
+    let state = (deps.clone(), pods.clone());
+    tasks.keep_running("pod-resources-socket", state.clone(), |(deps, pods)| {
+        pod_resources::serve(deps, pods)
+    });
+    tasks.keep_running("devices-task", state, |(deps, pods)| async move {
+        let devices = &deps.devices;
+        tokio::join!(
+            devices.wake_owners(&*pods),
+            devices.release_orphans(&*pods),
+            devices.plugins.expire(deps.node.subscribe()),
+            devices.dra.wipe_slices(&deps.config.node_name),
+        );
+    });
+}

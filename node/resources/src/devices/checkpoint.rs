@@ -1,0 +1,63 @@
+//! State in a file that is replaced atomically, with the boot in which it was written.
+//!
+//! Upstream: `pkg/kubelet/checkpointmanager`.
+
+use std::io;
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, thiserror::Error)]
+#[error("failed to write checkpoint: {0}")]
+pub struct CheckpointError(io::Error);
+
+#[derive(Serialize, Deserialize)]
+struct File<T> {
+    boot_id: String,
+    state: T,
+}
+
+pub(super) struct Checkpoint {
+    pub(super) path: PathBuf,
+    pub(super) boot_id: String,
+}
+
+impl Checkpoint {
+    /// The state, passed through `after_reboot` if it is of another boot. A file that cannot be read counts as none.
+    pub(super) fn load<T: DeserializeOwned + Default>(&self, after_reboot: fn(&mut T)) -> T {
+        let read =
+            || -> io::Result<File<T>> { Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?) };
+        match read() {
+            Ok(File { boot_id, mut state }) => {
+                if boot_id != self.boot_id {
+                    after_reboot(&mut state);
+                }
+                state
+            }
+            Err(error) => {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!(%error, path = %self.path.display(), "failed to read the checkpoint; rebuilding it from the running containers");
+                }
+                T::default()
+            }
+        }
+    }
+
+    /// Returns when the state is on the disk. Writes nothing if it is there already.
+    pub(super) fn save(&self, state: &impl Serialize) -> Result<(), CheckpointError> {
+        let boot_id = self.boot_id.clone();
+        let write = || -> io::Result<()> {
+            let bytes = serde_json::to_vec(&File { boot_id, state })?;
+            Ok(atomic_file::write(&self.path, bytes, 0o600)?)
+        };
+        write().map_err(CheckpointError)
+    }
+
+    /// For a change that may be lost, since the next start of the agent makes it again. A full disk must not keep a pod from ending.
+    pub(super) fn save_or_warn(&self, state: &impl Serialize) {
+        if let Err(error) = self.save(state) {
+            tracing::warn!(%error, "the checkpoint of devices is out of date");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Dynamic resource allocation on the node: drivers prepare a claim before its first pod starts, and unprepare it after its last
+//! has stopped.
+//!
+//! A claim is checkpointed before a driver hears of it, so that whatever may have been prepared is unprepared.
+//!
+//! Upstream: `pkg/kubelet/cm/dra/manager.go`.
+
+mod claims;
+mod driver;
+mod drivers;
+mod references;
+mod slices;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::Api;
+use node_core::{api, metrics, spec};
+use node_runtime::cri::describe;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::checkpoint::{Checkpoint, CheckpointError};
+pub(super) use claims::Claim;
+use claims::{Claims, Device};
+use drivers::Drivers;
+pub use references::is_backed_by_dra;
+use references::{Reference, Use};
+
+const CHECKPOINT: &str = "resource-claims.json";
+
+/// Why a claim is not prepared or unprepared, in the kubelet's words where it has any.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    #[error("pod \"{0}\": ResourceClaim not created yet")]
+    NotCreated(String),
+    #[error("fetch ResourceClaim {claim}: {}", api::message(source))]
+    Fetch {
+        claim: String,
+        source: Box<kube::Error>,
+    },
+    #[error("ResourceClaim {claim} was not created for Pod {pod} (Pod is not owner)")]
+    NotOwner { claim: String, pod: String },
+    #[error("pod {pod} is not allowed to use ResourceClaim {claim}")]
+    NotReserved { pod: String, claim: String },
+    #[error("ResourceClaim {0}: not allocated")]
+    NotAllocated(String),
+    #[error(
+        "device {device} is still prepared for ResourceClaim {claim} (previous pod force-deleted?)"
+    )]
+    InUse { device: String, claim: String },
+    #[error("DRA driver {0} is not registered")]
+    NotRegistered(String),
+    #[error("{method}: {}", describe(status))]
+    Rpc {
+        method: &'static str,
+        status: Box<Status>,
+    },
+    #[error("{method} failed for ResourceClaim {claim}: {message}")]
+    Driver {
+        method: &'static str,
+        claim: String,
+        message: String,
+    },
+    #[error("{method} skipped ResourceClaim {claim}")]
+    Skipped { method: &'static str, claim: String },
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+}
+
+/// The node's DRA drivers, and the claims of its pods.
+pub(super) struct Dra {
+    client: kube::Client,
+    drivers: Arc<Drivers>,
+    claims: Mutex<Claims>,
+    checkpoint: Checkpoint,
+}
+
+impl Dra {
+    pub(super) fn load(
+        directory: &Path,
+        boot_id: &str,
+        client: kube::Client,
+        changes: watch::Sender<()>,
+    ) -> Dra {
+        let checkpoint = Checkpoint {
+            path: directory.join(CHECKPOINT),
+            boot_id: boot_id.into(),
+        };
+        Dra {
+            client,
+            drivers: Arc::new(Drivers::new(changes)),
+            claims: Mutex::new(checkpoint.load(Claims::forget_preparation)),
+            checkpoint,
+        }
+    }
+
+    /// Has all claims of the pod prepared. Those that are need neither a master nor their driver.
+    pub(super) async fn prepare(&self, pod: &Pod) -> Result<(), ClaimError> {
+        let references = references::of_pod(pod)?;
+        if references.is_empty() {
+            return Ok(());
+        }
+        let begun = Instant::now();
+        let prepared = async {
+            self.add_pod(pod, &references).await?;
+            for claim in self.claims_of(spec::uid(pod)) {
+                self.prepare_claim(&claim).await?;
+            }
+            Ok(())
+        };
+        let prepared: Result<(), ClaimError> = prepared.await;
+        metrics::devices::dra_operation("PrepareResources", prepared.is_err(), begun.elapsed());
+        prepared
+    }
+
+    /// Nothing is recorded unless all is in order: a pod whose driver was never installed can be deleted.
+    async fn add_pod(&self, pod: &Pod, references: &[Reference<'_>]) -> Result<(), ClaimError> {
+        let (uid, mut new) = (spec::uid(pod), Vec::new());
+        for reference in references {
+            if self.claims.lock().find(uid, reference.name).is_some() {
+                continue;
+            }
+            let api: Api<ResourceClaim> =
+                Api::namespaced(self.client.clone(), spec::namespace(pod));
+            let object = api.get(reference.name).await;
+            let object = object.map_err(|error| ClaimError::Fetch {
+                claim: reference.name.into(),
+                source: Box::new(error),
+            })?;
+            reference.check(pod, &object)?;
+            let claim = Claim::of(&object)?;
+            for driver in claim.drivers.keys() {
+                self.drivers.get(driver)?;
+            }
+            new.push(claim);
+        }
+        let mut claims = self.claims.lock();
+        for claim in &new {
+            claims.check(claim)?;
+        }
+        for claim in new {
+            claims.add(uid, claim);
+        }
+        Ok(self.checkpoint.save(&*claims)?)
+    }
+
+    async fn prepare_claim(&self, claim: &Claim) -> Result<(), ClaimError> {
+        let _guard = claim.lock.lock().await;
+        let unprepared = self.claims.lock().unprepared_drivers(&claim.uid);
+        for name in unprepared {
+            let devices = self.drivers.get(&name)?.prepare(claim).await?;
+            let mut claims = self.claims.lock();
+            claims.set_prepared(&claim.uid, &name, devices);
+            self.checkpoint.save(&*claims)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the pod off its claims, and has those unprepared that no other pod uses. One that fails does not hold up the others.
+    pub(super) async fn unprepare(&self, uid: &str) -> Result<(), ClaimError> {
+        let (claims, begun) = (self.claims_of(uid), Instant::now());
+        if claims.is_empty() {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        for claim in &claims {
+            let unprepared = self.unprepare_claim(uid, claim).await;
+            outcome = outcome.and(unprepared);
+        }
+        metrics::devices::dra_operation("UnprepareResources", outcome.is_err(), begun.elapsed());
+        outcome
+    }
+
+    async fn unprepare_claim(&self, uid: &str, claim: &Claim) -> Result<(), ClaimError> {
+        let _guard = claim.lock.lock().await;
+        let is_last = self.claims.lock().begin_unprepare(&claim.uid, uid);
+        if is_last {
+            self.checkpoint.save_or_warn(&*self.claims.lock());
+            for name in claim.drivers.keys() {
+                self.drivers.get(name)?.unprepare(claim).await?;
+            }
+        }
+        let mut claims = self.claims.lock();
+        claims.remove(&claim.uid, uid);
+        self.checkpoint.save_or_warn(&*claims);
+        Ok(())
+    }
+
+    /// Notes that a running pod has this claim.
+    pub(super) fn adopt(&self, uid: &str, claim: Claim) {
+        let mut claims = self.claims.lock();
+        claims.add(uid, claim);
+        self.checkpoint.save_or_warn(&*claims);
+    }
+
+    pub(super) fn claims_of(&self, uid: &str) -> Vec<Claim> {
+        self.claims.lock().of_pod(uid)
+    }
+
+    pub(super) fn owners(&self) -> Vec<String> {
+        self.claims.lock().owners()
+    }
+
+    /// The prepared devices of each claim that the container uses, with their drivers.
+    pub(super) fn devices<'a>(
+        &self,
+        pod: &'a Pod,
+        container: &'a Container,
+    ) -> Vec<(Use<'a>, Vec<(String, Device)>)> {
+        let claims = self.claims.lock();
+        let devices = |used: Use<'a>| {
+            let devices = claims
+                .find(spec::uid(pod), used.claim)?
+                .devices(used.request);
+            Some((used, devices))
+        };
+        let uses = references::of_container(pod, container);
+        uses.into_iter().filter_map(devices).collect()
+    }
+
+    pub(super) fn cdi_devices(&self, pod: &Pod, container: &Container) -> Vec<String> {
+        let devices = self.devices(pod, container).into_iter();
+        let devices = devices.flat_map(|(_, devices)| devices);
+        devices.flat_map(|(_, device)| device.cdi_ids).collect()
+    }
+
+    pub(super) fn health(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+        let mut all = Vec::new();
+        for (used, devices) in self.devices(pod, container) {
+            let mut resources: Vec<ResourceHealth> = Vec::new();
+            for (driver, device) in devices {
+                let health = self.drivers.health(&driver, &device);
+                if resources
+                    .iter()
+                    .all(|r| r.resource_id != health.resource_id)
+                {
+                    resources.push(health);
+                }
+            }
+            if let Some(name) = used.status_name.filter(|_| !resources.is_empty()) {
+                let resources = Some(resources);
+                all.push(ResourceStatus { name, resources });
+            }
+        }
+        all
+    }
+}

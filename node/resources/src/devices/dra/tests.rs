@@ -1,0 +1,201 @@
+//! Claims with a driver of version v1beta1 behind a real socket, through restarts, reboots and failures.
+
+use std::convert::Infallible;
+
+use async_trait::async_trait;
+use kube::client::Body;
+use node_runtime::plugin_manager::{PluginInfo, socket};
+use node_volumes::KubeletDir;
+use serde_json::{Value, json};
+use tonic::service::Routes;
+use tonic::{Request, Response};
+use xebec_proto::dra::v1 as pb;
+use xebec_proto::dra::v1beta1::dra_plugin_server::{DraPlugin, DraPluginServer};
+
+use super::*;
+
+const DRIVER: &str = "gpu.example.com";
+
+#[derive(Clone, Default)]
+struct Fake {
+    calls: Arc<Mutex<Vec<String>>>,
+    error: Arc<Mutex<String>>,
+}
+
+impl Fake {
+    fn calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.calls.lock())
+    }
+}
+
+#[async_trait]
+impl DraPlugin for Fake {
+    async fn node_prepare_resources(
+        &self,
+        request: Request<pb::NodePrepareResourcesRequest>,
+    ) -> Result<Response<pb::NodePrepareResourcesResponse>, Status> {
+        let claim = request.into_inner().claims.remove(0);
+        self.calls.lock().push(format!("prepare {}", claim.name));
+        let device = |request: &str| pb::Device {
+            request_names: vec![request.into()],
+            cdi_device_ids: vec![format!("cdi-{request}")],
+            ..Default::default()
+        };
+        let result = pb::NodePrepareResourceResponse {
+            devices: vec![device("small"), device("large/any")],
+            error: self.error.lock().clone(),
+        };
+        let claims = [(claim.uid, result)].into();
+        Ok(Response::new(pb::NodePrepareResourcesResponse { claims }))
+    }
+
+    async fn node_unprepare_resources(
+        &self,
+        request: Request<pb::NodeUnprepareResourcesRequest>,
+    ) -> Result<Response<pb::NodeUnprepareResourcesResponse>, Status> {
+        let claim = request.into_inner().claims.remove(0);
+        self.calls.lock().push(format!("unprepare {}", claim.name));
+        let error = self.error.lock().clone();
+        let claims = [(claim.uid, pb::NodeUnprepareResourceResponse { error })].into();
+        Ok(Response::new(pb::NodeUnprepareResourcesResponse { claims }))
+    }
+}
+
+/// Every claim has the same device, and is reserved for the pods 1 and 2.
+async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+    let name = request.uri().path().rsplit('/').next().unwrap();
+    let result = json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});
+    let consumers = ["1", "2"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));
+    let claim = json!({
+        "metadata": {"name": name, "namespace": "ns", "uid": name},
+        "spec": {},
+        "status": {"allocation": {"devices": {"results": [result]}}, "reservedFor": consumers},
+    });
+    let body = Body::from(claim.to_string().into_bytes());
+    Ok(http::Response::new(body))
+}
+
+fn agent(directory: &Path, boot_id: &str) -> Dra {
+    let client = kube::Client::new(tower::service_fn(api), "default");
+    Dra::load(directory, boot_id, client, watch::Sender::new(()))
+}
+
+async fn plug(dra: &Dra, directory: &Path) -> Fake {
+    let (driver, path) = (Fake::default(), directory.join("dra.sock"));
+    let plugin = PluginInfo {
+        name: DRIVER.into(),
+        endpoint: path.display().to_string(),
+        versions: vec!["v1beta1.DRAPlugin".into()],
+    };
+    let routes = Routes::new(DraPluginServer::new(driver.clone()));
+    tokio::spawn(async move { socket::serve(&path, routes).await });
+    tokio::task::yield_now().await;
+    let handler = dra.plugin_handler(&KubeletDir::at(directory));
+    assert!(handler.register(plugin).await.is_ok());
+    driver
+}
+
+fn pod_with(uid: &str, claim: Value, status: Value) -> Pod {
+    let all = json!({"name": "all", "resources": {"claims": [{"name": "gpu"}]}});
+    let large =
+        json!({"name": "large", "resources": {"claims": [{"name": "gpu", "request": "large"}]}});
+    let spec = json!({"resourceClaims": [claim], "containers": [all, large, {"name": "none"}]});
+    let metadata = json!({"uid": uid, "name": uid, "namespace": "ns"});
+    serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
+}
+
+fn pod(uid: &str, claim: &str) -> Pod {
+    pod_with(
+        uid,
+        json!({"name": "gpu", "resourceClaimName": claim}),
+        json!({}),
+    )
+}
+
+async fn error(dra: &Dra, pod: &Pod) -> String {
+    dra.prepare(pod).await.unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn a_shared_claim_is_prepared_once_in_each_boot_and_unprepared_after_its_last_pod() {
+    let directory = tempfile::tempdir().unwrap();
+    let (first, second) = (pod("1", "shared"), pod("2", "shared"));
+    let dra = agent(directory.path(), "boot");
+    let driver = plug(&dra, directory.path()).await;
+    let (a, b) = tokio::join!(dra.prepare(&first), dra.prepare(&second));
+    a.and(b).unwrap();
+    assert_eq!(driver.calls(), ["prepare shared"]);
+
+    let dra = agent(directory.path(), "boot");
+    dra.prepare(&first).await.unwrap();
+    let containers = spec::containers(&first).iter();
+    let ids: Vec<_> = containers
+        .map(|c| dra.cdi_devices(&first, c).join(" "))
+        .collect();
+    assert_eq!(ids, ["cdi-small cdi-large/any", "cdi-large/any", ""]);
+
+    let dra = agent(directory.path(), "next boot");
+    assert_eq!(
+        error(&dra, &first).await,
+        "DRA driver gpu.example.com is not registered"
+    );
+    let driver = plug(&dra, directory.path()).await;
+    dra.prepare(&first).await.unwrap();
+    dra.unprepare("1").await.unwrap();
+    assert_eq!(driver.calls(), ["prepare shared"]);
+    dra.unprepare("2").await.unwrap();
+    assert_eq!(driver.calls(), ["unprepare shared"]);
+    assert!(agent(directory.path(), "next boot").owners().is_empty());
+}
+
+#[tokio::test]
+async fn a_device_is_not_prepared_for_a_second_claim_until_the_first_is_unprepared() {
+    let directory = tempfile::tempdir().unwrap();
+    let dra = agent(directory.path(), "boot");
+    let driver = plug(&dra, directory.path()).await;
+    *driver.error.lock() = "on fire".into();
+    assert_eq!(
+        error(&dra, &pod("1", "old")).await,
+        "NodePrepareResources failed for ResourceClaim old: on fire"
+    );
+    assert!(dra.unprepare("1").await.is_err());
+    driver.error.lock().clear();
+    let in_use = error(&dra, &pod("2", "new")).await;
+    assert!(
+        in_use.starts_with("device gpu.example.com/p/d is still prepared for ResourceClaim ns/old")
+    );
+    dra.prepare(&pod("2", "admin")).await.unwrap();
+    driver.calls();
+    dra.unprepare("1").await.unwrap();
+    dra.prepare(&pod("1", "new")).await.unwrap();
+    assert_eq!(driver.calls(), ["unprepare old", "prepare new"]);
+}
+
+#[tokio::test]
+async fn a_pod_that_may_not_use_its_claim_holds_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let dra = agent(directory.path(), "boot");
+    let template = json!({"name": "gpu", "resourceClaimTemplateName": "t"});
+    let generated = json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]});
+    for (pod, expect) in [
+        (
+            pod("1", "c"),
+            "DRA driver gpu.example.com is not registered",
+        ),
+        (
+            pod("3", "c"),
+            "pod 3 (3) is not allowed to use ResourceClaim c (c)",
+        ),
+        (
+            pod_with("1", template.clone(), json!({})),
+            "pod \"ns/1\": ResourceClaim not created yet",
+        ),
+        (
+            pod_with("1", template, generated),
+            "ResourceClaim ns/c was not created for Pod ns/1 (Pod is not owner)",
+        ),
+    ] {
+        assert_eq!(error(&dra, &pod).await, expect);
+    }
+    assert!(dra.owners().is_empty());
+}

@@ -1,0 +1,422 @@
+//! The device manager: the resources that device plugins advertise, and the allocation of their devices to containers.
+//!
+//! Upstream: `pkg/kubelet/cm/devicemanager/manager.go`.
+
+mod assignments;
+mod endpoint;
+mod registry;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corev1_helpers::quantity::value;
+use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceHealth, ResourceStatus};
+use node_core::spec;
+use node_runtime::cri::describe;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Status;
+use xebec_proto::deviceplugin as pb;
+
+use super::checkpoint::{Checkpoint, CheckpointError};
+use super::{RunOptions, is_backed_by_dra};
+use assignments::{Assignment, Assignments, Ids, Request, Unavailable};
+use endpoint::Endpoint;
+pub(super) use registry::Registry;
+
+const CHECKPOINT: &str = "device-plugins.json";
+const HEALTHY: &str = "Healthy";
+/// How long a plugin may be gone before its devices leave the Node's capacity, as the kubelet's. A pod waits as long for its devices.
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+/// How often plugins that are gone are looked at.
+const EXPIRY_PERIOD: Duration = Duration::from_secs(10);
+
+/// How many devices a resource has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Capacity {
+    pub total: usize,
+    pub healthy: usize,
+    /// Whether its plugin is here and has listed its devices.
+    pub registered: bool,
+}
+
+/// By the name of the extended resource.
+pub type Capacities = BTreeMap<String, Capacity>;
+
+/// Why a container does not get a plugin's devices, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub enum AllocateError {
+    #[error("cannot allocate unregistered device {0}")]
+    Unregistered(String),
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+    #[error("device plugin {method} rpc failed with err: {}", describe(status))]
+    Rpc {
+        method: &'static str,
+        status: Box<Status>,
+    },
+    #[error("no containers return in allocation response")]
+    EmptyResponse,
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+}
+
+/// One extended resource. Only its name is checkpointed: pods that ask for it wait for its plugin.
+#[derive(Serialize, Deserialize)]
+struct Resource {
+    #[serde(skip)]
+    endpoint: Option<Arc<Endpoint>>,
+    /// By ID, as last listed.
+    #[serde(skip)]
+    devices: BTreeMap<String, pb::Device>,
+    /// Since when no plugin lists them.
+    #[serde(skip, default = "just_now")]
+    gone_since: Option<Instant>,
+}
+
+fn just_now() -> Option<Instant> {
+    Some(Instant::now())
+}
+
+impl Default for Resource {
+    fn default() -> Self {
+        Resource {
+            endpoint: None,
+            devices: BTreeMap::new(),
+            gone_since: just_now(),
+        }
+    }
+}
+
+impl Resource {
+    fn healthy(&self) -> Ids {
+        let listed = self.devices.values().filter(|_| self.gone_since.is_none());
+        let healthy = listed.filter(|device| device.health == HEALTHY);
+        healthy.map(|device| device.id.clone()).collect()
+    }
+
+    fn health(&self, id: &str) -> &'static str {
+        match self.devices.get(id).filter(|_| self.gone_since.is_none()) {
+            Some(device) if device.health == HEALTHY => HEALTHY,
+            Some(_) => "Unhealthy",
+            None => "Unknown",
+        }
+    }
+
+    fn is_served_by(&self, endpoint: &Arc<Endpoint>) -> bool {
+        let own = self.endpoint.as_ref();
+        own.is_some_and(|own| Arc::ptr_eq(own, endpoint))
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    resources: BTreeMap<String, Resource>,
+    assignments: Assignments,
+    /// Since when pods wait for devices, by UID.
+    #[serde(skip)]
+    waiting: HashMap<String, Instant>,
+}
+
+impl State {
+    fn capacities(&self) -> Capacities {
+        let capacity = |(name, resource): (&String, &Resource)| {
+            let capacity = Capacity {
+                total: resource.devices.len(),
+                healthy: resource.healthy().len(),
+                registered: resource.gone_since.is_none(),
+            };
+            (name.clone(), capacity)
+        };
+        self.resources.iter().map(capacity).collect()
+    }
+
+    /// The plugin of a resource, and its healthy devices.
+    fn registered(&self, name: &str) -> Result<(Arc<Endpoint>, Ids), AllocateError> {
+        let resource = self.resources.get(name).filter(|r| r.gone_since.is_none());
+        let found = resource.and_then(|r| Some((r.endpoint.clone()?, r.healthy())));
+        found.ok_or_else(|| AllocateError::Unregistered(name.into()))
+    }
+
+    /// The container's limits that device plugins serve. They are noted, so that the resources stay known while the pod waits.
+    fn requests<'a>(&mut self, pod: &'a Pod, container: &'a Container) -> Vec<Request<'a>> {
+        let limits = container.resources.iter().flat_map(|r| &r.limits);
+        let mut requests = Vec::new();
+        for (resource, quantity) in limits.flatten() {
+            let count = usize::try_from(value(quantity)).unwrap_or(0);
+            let is_ours = self.resources.contains_key(resource) && !is_backed_by_dra(pod, resource);
+            if is_ours && count > 0 {
+                let request = Request {
+                    pod,
+                    container: &container.name,
+                    resource,
+                    count,
+                };
+                self.assignments.of_request(request);
+                requests.push(request);
+            }
+        }
+        requests
+    }
+
+    /// Empties the resources whose grace period is over, and forgets those that the Node shows as empty and no pod asks for.
+    fn expire(&mut self, node: &Node) {
+        let shown = node.status.as_ref().and_then(|s| s.capacity.as_ref());
+        self.resources.retain(|name, resource| {
+            let is_over = |since: Instant| since.elapsed() >= GRACE_PERIOD;
+            if resource.endpoint.is_some() || !resource.gone_since.is_some_and(is_over) {
+                return true;
+            }
+            resource.devices.clear();
+            let is_empty = shown.is_some_and(|all| all.get(name).is_none_or(|q| value(q) == 0));
+            !is_empty || self.assignments.is_requested(name)
+        });
+    }
+}
+
+/// All device plugins of the node.
+pub(super) struct DevicePlugins {
+    state: Mutex<State>,
+    checkpoint: Checkpoint,
+    capacities: watch::Sender<Capacities>,
+    changes: watch::Sender<()>,
+}
+
+impl DevicePlugins {
+    pub(super) fn load(directory: &Path, boot_id: &str, changes: watch::Sender<()>) -> Self {
+        let checkpoint = Checkpoint {
+            path: directory.join(CHECKPOINT),
+            boot_id: boot_id.into(),
+        };
+        let state = checkpoint.load(|state: &mut State| state.assignments.forget_responses());
+        DevicePlugins {
+            capacities: watch::Sender::new(state.capacities()),
+            state: Mutex::new(state),
+            checkpoint,
+            changes,
+        }
+    }
+
+    pub(super) fn capacities(&self) -> watch::Receiver<Capacities> {
+        self.capacities.subscribe()
+    }
+
+    /// Changes the resources, and publishes what follows from it.
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let capacities = state.capacities();
+        if !capacities.keys().eq(self.capacities.borrow().keys()) {
+            self.checkpoint.save_or_warn(&*state);
+        }
+        if capacities != *self.capacities.borrow() {
+            self.capacities.send_replace(capacities);
+        }
+    }
+
+    /// The plugin replaces any other of its resource.
+    fn connected(&self, endpoint: &Arc<Endpoint>) {
+        self.update(|state| {
+            let resource = state.resources.entry(endpoint.resource.clone());
+            if let Some(old) = resource.or_default().endpoint.replace(endpoint.clone()) {
+                old.replaced.cancel();
+            }
+        });
+    }
+
+    /// What a plugin says counts only while it is the one of its resource.
+    fn update_resource(&self, endpoint: &Arc<Endpoint>, change: impl FnOnce(&mut Resource)) {
+        self.update(|state| {
+            let resource = state.resources.get_mut(&endpoint.resource);
+            if let Some(resource) = resource.filter(|r| r.is_served_by(endpoint)) {
+                change(resource);
+            }
+        });
+    }
+
+    fn listed(&self, endpoint: &Arc<Endpoint>, devices: Vec<pb::Device>) {
+        let devices: BTreeMap<_, _> = devices.into_iter().map(|d| (d.id.clone(), d)).collect();
+        self.update_resource(endpoint, |resource| {
+            // Some plugins repeat their list every second.
+            if resource.gone_since.take().is_some() || resource.devices != devices {
+                resource.devices = devices;
+                self.changes.send_replace(());
+            }
+        });
+    }
+
+    fn disconnected(&self, endpoint: &Arc<Endpoint>) {
+        self.update_resource(endpoint, |resource| {
+            (resource.endpoint, resource.gone_since) = (None, just_now());
+            self.changes.send_replace(());
+        });
+    }
+
+    /// Takes the devices of plugins that stay away out of the Node's capacity. Never returns.
+    pub(super) async fn expire(&self, node: watch::Receiver<Arc<Node>>) {
+        let mut capacities = self.capacities();
+        loop {
+            let is_any_gone = |all: &Capacities| all.values().any(|c| !c.registered);
+            let _ = capacities.wait_for(is_any_gone).await.map(drop);
+            tokio::time::sleep(EXPIRY_PERIOD).await;
+            let node = node.borrow().clone();
+            self.update(|state| state.expire(&node));
+        }
+    }
+
+    /// Notes that a device plugin serves this resource.
+    pub(super) fn add_resource(&self, name: &str) {
+        self.update(|state| {
+            state.resources.entry(name.into()).or_default();
+        });
+    }
+
+    /// Notes that a running container has these devices.
+    pub(super) fn adopt(&self, uid: &str, container: &str, resource: &str, ids: Ids) {
+        let mut state = self.state.lock();
+        let assignment = state.assignments.entry(uid, container, resource);
+        if assignment.ids != ids {
+            *assignment = Assignment { ids, options: None };
+            self.checkpoint.save_or_warn(&*state);
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Allocates the devices of all containers, in the order of their start.
+    pub(super) async fn allocate(&self, pod: &Pod) -> Result<(), AllocateError> {
+        let mut requests = Vec::new();
+        for container in spec::all_containers(pod) {
+            requests.extend(self.state.lock().requests(pod, container));
+        }
+        for request in requests {
+            self.allocate_request(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes whether the pod still waits for devices, and says whether it has done so for the whole grace period.
+    pub(super) fn has_waited_too_long(&self, pod: &Pod, waits: bool) -> bool {
+        let waiting = &mut self.state.lock().waiting;
+        if !waits {
+            waiting.remove(spec::uid(pod));
+            return false;
+        }
+        let since = waiting.entry(spec::uid(pod).into());
+        since.or_insert_with(Instant::now).elapsed() >= GRACE_PERIOD
+    }
+
+    async fn allocate_request(&self, request: Request<'_>) -> Result<RunOptions, AllocateError> {
+        let known = self.state.lock().assignments.of_request(request).clone();
+        let options = match known.options {
+            Some(options) => options,
+            None => self.call_allocate(request).await?,
+        };
+        let mut state = self.state.lock();
+        state.assignments.of_request(request).options = Some(options.clone());
+        self.checkpoint.save(&*state)?;
+        Ok(options)
+    }
+
+    async fn call_allocate(&self, request: Request<'_>) -> Result<RunOptions, AllocateError> {
+        let (endpoint, _) = self.state.lock().registered(request.resource)?;
+        let _one_at_a_time = endpoint.allocating.lock().await;
+        let candidates = {
+            let state = self.state.lock();
+            let (_, healthy) = state.registered(request.resource)?;
+            state.assignments.candidates(request, &healthy)?
+        };
+        let preferred = endpoint.preferred(candidates, request.count).await?;
+        let ids = {
+            let mut state = self.state.lock();
+            let (_, healthy) = state.registered(request.resource)?;
+            state.assignments.assign(request, &healthy, &preferred)?
+        };
+        endpoint.allocate(ids).await
+    }
+
+    /// What the plugins add to a container that is about to start. One that restarts needs no plugin, as with a kubelet.
+    pub(super) async fn pre_start(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<RunOptions, AllocateError> {
+        let mut options = RunOptions::default();
+        let requests = self.state.lock().requests(pod, container);
+        for request in requests {
+            options.merge(self.allocate_request(request).await?);
+            let (plugin, ids) = {
+                let mut state = self.state.lock();
+                let ids = state.assignments.of_request(request).ids.clone();
+                (state.registered(request.resource), ids)
+            };
+            if let Ok((endpoint, _)) = plugin {
+                endpoint.pre_start(ids).await?;
+            }
+        }
+        Ok(options)
+    }
+
+    pub(super) fn release(&self, uid: &str) {
+        let mut state = self.state.lock();
+        state.waiting.remove(uid);
+        if state.assignments.release(uid) {
+            self.checkpoint.save_or_warn(&*state);
+        }
+    }
+
+    pub(super) fn owners(&self) -> Vec<String> {
+        self.state.lock().assignments.owners()
+    }
+
+    /// A container's devices, by resource.
+    pub(super) fn device_ids(
+        &self,
+        uid: &str,
+        container: &str,
+    ) -> BTreeMap<String, BTreeSet<String>> {
+        let state = self.state.lock();
+        let all = state.assignments.of_container(uid, container);
+        let all = all.into_iter().flatten().filter(|(_, a)| !a.ids.is_empty());
+        all.map(|(name, a)| (name.clone(), a.ids.clone())).collect()
+    }
+
+    /// All healthy devices, by resource.
+    pub(super) fn allocatable(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let state = self.state.lock();
+        let all = state.resources.iter();
+        all.map(|(name, r)| (name.clone(), r.healthy())).collect()
+    }
+
+    pub(super) fn numa_nodes(&self, resource: &str, id: &str) -> Vec<i64> {
+        let state = self.state.lock();
+        let device = state
+            .resources
+            .get(resource)
+            .and_then(|r| r.devices.get(id));
+        let topology = device.and_then(|device| device.topology.as_ref());
+        let nodes = topology.into_iter().flat_map(|topology| &topology.nodes);
+        nodes.map(|node| node.id).collect()
+    }
+
+    pub(super) fn health(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+        let all = self.device_ids(spec::uid(pod), &container.name);
+        let state = self.state.lock();
+        let status = |(name, ids): (String, Ids)| {
+            let resource = state.resources.get(&name);
+            let health = |id: String| ResourceHealth {
+                health: Some(resource.map_or("Unknown", |r| r.health(&id)).into()),
+                message: None,
+                resource_id: id,
+            };
+            let resources = Some(ids.into_iter().map(health).collect());
+            ResourceStatus { name, resources }
+        };
+        all.into_iter().map(status).collect()
+    }
+}

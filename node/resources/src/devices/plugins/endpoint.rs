@@ -1,0 +1,121 @@
+//! The calls to one device plugin. Nothing is decided here.
+//!
+//! Upstream: `pkg/kubelet/cm/devicemanager/endpoint.go`.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use node_core::metrics;
+use node_runtime::plugin_manager::socket::{call, connect};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+use xebec_proto::deviceplugin as pb;
+use xebec_proto::deviceplugin::device_plugin_client::DevicePluginClient;
+
+use super::AllocateError;
+use super::assignments::{Candidates, Ids};
+use crate::devices::RunOptions;
+
+/// How long a plugin that registers may take to listen, and then to respond.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_RETRY: Duration = Duration::from_millis(100);
+/// The kubelet has no limit here, and admits no other pod meanwhile.
+const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(120);
+const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Endpoint {
+    pub(super) resource: String,
+    client: DevicePluginClient<Channel>,
+    options: pb::DevicePluginOptions,
+    /// Plugins are written for a kubelet, which allocates for one container at a time.
+    pub(super) allocating: Mutex<()>,
+    /// Cancelled when another plugin registers the resource.
+    pub(super) replaced: CancellationToken,
+}
+
+fn failed(method: &'static str) -> impl FnOnce(Status) -> AllocateError {
+    move |status| AllocateError::Rpc {
+        method,
+        status: Box::new(status),
+    }
+}
+
+impl Endpoint {
+    pub(super) async fn connect(resource: &str, socket: &Path) -> Result<Endpoint, Status> {
+        let begun = Instant::now();
+        let channel = loop {
+            match connect(socket).await {
+                Ok(channel) => break channel,
+                Err(status) if begun.elapsed() >= CONNECT_TIMEOUT => return Err(status),
+                Err(_) => tokio::time::sleep(CONNECT_RETRY).await,
+            }
+        };
+        let mut client = DevicePluginClient::new(channel);
+        let options = client.get_device_plugin_options(pb::Empty {});
+        let options = call(CONNECT_TIMEOUT, options).await?;
+        Ok(Endpoint {
+            resource: resource.into(),
+            client,
+            options,
+            allocating: Mutex::default(),
+            replaced: CancellationToken::new(),
+        })
+    }
+
+    pub(super) async fn list_and_watch(
+        &self,
+    ) -> Result<Streaming<pb::ListAndWatchResponse>, Status> {
+        let response = self.client.clone().list_and_watch(pb::Empty {}).await?;
+        Ok(response.into_inner())
+    }
+
+    /// None if the plugin has no preference, or there is nothing to choose.
+    pub(super) async fn preferred(
+        &self,
+        candidates: Candidates,
+        count: usize,
+    ) -> Result<Vec<String>, AllocateError> {
+        let Candidates { reused, free } = candidates;
+        if !self.options.get_preferred_allocation_available || reused.len() == count {
+            return Ok(Vec::new());
+        }
+        let request = pb::PreferredAllocationRequest {
+            container_requests: vec![pb::ContainerPreferredAllocationRequest {
+                available_device_ids: free.union(&reused).cloned().collect(),
+                must_include_device_ids: reused.into_iter().collect(),
+                allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
+            }],
+        };
+        let mut client = self.client.clone();
+        let response = call(ALLOCATE_TIMEOUT, client.get_preferred_allocation(request)).await;
+        let response = response.map_err(failed("GetPreferredAllocation"))?;
+        let first = response.container_responses.into_iter().next();
+        Ok(first.unwrap_or_default().device_ids)
+    }
+
+    pub(super) async fn allocate(&self, ids: Ids) -> Result<RunOptions, AllocateError> {
+        let devices_ids = ids.into_iter().collect();
+        let request = pb::AllocateRequest {
+            container_requests: vec![pb::ContainerAllocateRequest { devices_ids }],
+        };
+        let (mut client, begun) = (self.client.clone(), Instant::now());
+        let response = call(ALLOCATE_TIMEOUT, client.allocate(request)).await;
+        metrics::devices::allocated(&self.resource, begun.elapsed());
+        let responses = response.map_err(failed("Allocate"))?.container_responses;
+        let first = responses.into_iter().next().map(RunOptions::from);
+        first.ok_or(AllocateError::EmptyResponse)
+    }
+
+    pub(super) async fn pre_start(&self, ids: Ids) -> Result<(), AllocateError> {
+        if self.options.pre_start_required {
+            let devices_ids = ids.into_iter().collect();
+            let request = pb::PreStartContainerRequest { devices_ids };
+            let mut client = self.client.clone();
+            let response = call(PRE_START_TIMEOUT, client.pre_start_container(request)).await;
+            response.map_err(failed("PreStartContainer"))?;
+        }
+        Ok(())
+    }
+}

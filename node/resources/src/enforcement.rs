@@ -1,0 +1,30 @@
+//! Checks the resource settings of the node, and starts the tasks that enforce them.
+
+use std::sync::Arc;
+
+use node_core::config::AgentConfig;
+use node_core::error::AgentError;
+use node_core::tasks::Tasks;
+
+use crate::cgroups::enforce::Dependencies;
+use crate::cgroups::reserved::{Reservations, Reserve};
+use crate::machine::Machine;
+use crate::{cgroups, cpu_manager, cpu_reconcile};
+
+/// Rejects reservations and CPU settings that the machine cannot meet.
+pub fn check(config: &AgentConfig, machine: &Machine) -> Result<(), AgentError> {
+    let reservations = Reservations::of(config, machine);
+    let cpus = cpu_manager::check(&config.kubelet, reservations.total().cpu_millis);
+    cpus.map_err(|error| AgentError::Resources(error.into()))?;
+    let amounts = reservations.check(Reserve::capacity(machine));
+    amounts.map_err(|error| AgentError::Resources(error.into()))
+}
+
+/// Starts what keeps the limits of cgroups and the CPUs of containers as they should be.
+pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>) {
+    let state = (deps.clone(), tasks.clone());
+    tasks.keep_running("cgroups-task", state, |(deps, tasks)| {
+        cgroups::enforce::run(deps, tasks)
+    });
+    tasks.keep_running("cpu-manager-task", deps.clone(), cpu_reconcile::run);
+}

@@ -1,0 +1,86 @@
+//! Eviction: pods are ended before the node runs out of memory, disk, inodes or process ids, and when they exceed their own limits
+//! of storage (docs/eviction.md).
+//!
+//! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the answer to a
+//! memory leak. `rules`, `trend`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure` and `notifier` read
+//! the kernel.
+//!
+//! Upstream: `pkg/kubelet/eviction`.
+
+mod evict;
+mod limits;
+mod manager;
+mod measure;
+pub mod metrics;
+mod notifier;
+mod observe;
+mod rank;
+mod rules;
+#[cfg(test)]
+mod tests;
+mod trend;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use node_core::config::AgentConfig;
+use node_core::events::Recorder;
+use node_core::pod_set::PodSet;
+use node_core::tasks::Tasks;
+use node_runtime::cri::Cri;
+use node_runtime::gc::Collector;
+use node_volumes::Volumes;
+use tokio::sync::watch;
+
+use crate::cgroups::Cgroups;
+
+/// What eviction needs from the rest of the agent.
+pub struct Dependencies {
+    pub config: Arc<AgentConfig>,
+    pub cri: Cri,
+    pub recorder: Recorder,
+    pub volumes: Arc<Volumes>,
+    pub cgroups: Cgroups,
+}
+
+/// A node condition that is good when it is False.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    Memory,
+    Disk,
+    Pid,
+}
+
+/// The pressures that the node is under.
+pub type Conditions = watch::Sender<BTreeSet<Pressure>>;
+
+/// Starts what evicts pods and keeps `conditions` true.
+pub fn start(
+    tasks: &Tasks,
+    deps: Arc<Dependencies>,
+    pods: Arc<dyn PodSet>,
+    collector: Collector,
+    conditions: Conditions,
+) {
+    let evictor = evict::Evictor::new(deps, pods);
+    let disk_fills = Arc::default();
+    if evictor.deps.config.kubelet.local_storage_capacity_isolation {
+        let state = (evictor.clone(), Arc::clone(&disk_fills));
+        tasks.keep_running("storage-limits", state, |(evictor, disk_fills)| {
+            limits::enforce(evictor, disk_fills)
+        });
+    }
+    let manager = manager::Manager {
+        evictor,
+        collector,
+        conditions,
+        disk_fills,
+    };
+    for (name, pressure) in [
+        ("eviction-memory", Pressure::Memory),
+        ("eviction-disk", Pressure::Disk),
+        ("eviction-pid", Pressure::Pid),
+    ] {
+        tasks.keep_running(name, manager.clone(), move |manager| manager.run(pressure));
+    }
+}

@@ -1,0 +1,306 @@
+//! The loop of one node condition: observe, collect garbage, evict one pod, wait until what it used is free, and observe again.
+//!
+//! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use node_core::spec;
+use node_core::thresholds::{Resource, Signal};
+use node_runtime::gc::Collector;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::evict::{Eviction, Evictor, HARD_GRACE_PERIOD};
+use super::measure::Storage;
+use super::notifier::Notifier;
+use super::observe::Observer;
+use super::rank::Candidate;
+use super::rules::{Kind, Rules, Shortage};
+use super::trend::{Interval, MAX_INTERVAL, MIN_INTERVAL, Trend};
+use super::{Conditions, Pressure, limits, measure, metrics, rank};
+
+/// How long an evicted pod may take beyond its grace period before the next is chosen, as for the kubelet.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the garbage collection may take before pods are evicted beside it.
+const GC_TIMEOUT: Duration = Duration::from_secs(60);
+/// containerd deletes the files of layers in the background, after it has answered.
+const DISK_SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for the kernel, with the memory and the ids of dead processes.
+const KERNEL_SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the loops share.
+#[derive(Clone)]
+pub(super) struct Manager {
+    pub(super) evictor: Evictor,
+    pub(super) collector: Collector,
+    pub(super) conditions: Conditions,
+    /// Wakes the check of pods' own limits.
+    pub(super) disk_fills: Arc<Notify>,
+}
+
+struct Loop {
+    manager: Manager,
+    pressure: Pressure,
+    rules: Rules,
+    observer: Observer,
+    /// When a signal last had no pod to evict.
+    gave_up: BTreeMap<Signal, Instant>,
+    /// The free bytes of the node's disk at the last look.
+    disk_free: u64,
+    collection: Option<JoinHandle<()>>,
+}
+
+impl Manager {
+    /// Never returns.
+    pub(super) async fn run(self, pressure: Pressure) {
+        let deps = self.evictor.deps.clone();
+        let is_master = deps.config.settings.is_some();
+        let mut this = Loop {
+            manager: self,
+            pressure,
+            rules: Rules::new(&deps.config.kubelet, is_master, pressure),
+            observer: Observer::new(deps),
+            gave_up: BTreeMap::new(),
+            disk_free: 0,
+            collection: None,
+        };
+        let notifier = match pressure {
+            Pressure::Memory => this.notifier().await,
+            _ => None,
+        };
+        loop {
+            if pressure == Pressure::Disk {
+                this.observer.find_image_fs().await;
+            }
+            this.observe();
+            let is_new = |shortage: &Shortage| {
+                let gave_up = this.gave_up.get(&shortage.signal);
+                gave_up.is_none_or(|at| at.elapsed() >= MAX_INTERVAL)
+            };
+            let shortage = this.rules.shortages().find(is_new);
+            match shortage {
+                Some(shortage) => this.reclaim(shortage).await,
+                None => wait(this.rules.interval(), notifier.as_ref()).await,
+            }
+        }
+    }
+}
+
+async fn wait(Interval { earliest, latest }: Interval, notifier: Option<&Notifier>) {
+    let Some(notifier) = notifier.filter(|_| earliest < latest) else {
+        return sleep(latest).await;
+    };
+    let started = Instant::now();
+    let _ = timeout(latest, notifier.notified()).await;
+    // A cgroup that reclaims its cache sends notifications without end.
+    sleep(earliest.saturating_sub(started.elapsed())).await;
+}
+
+impl Loop {
+    async fn notifier(&self) -> Option<Notifier> {
+        let cgroups = &self.manager.evictor.deps.cgroups;
+        let groups = self.observer.groups();
+        let [root, pods] = groups.map(|group| cgroups.directory("memory", &group.path));
+        let notifier = match cgroups.is_unified() {
+            true => Notifier::v2(&root, &pods),
+            false => Notifier::v1(&root, self.observer.observe(Signal::Memory)?.all).await,
+        };
+        let warn = |error: &_| tracing::info!(%error, "the memory cgroup sends no notifications");
+        notifier.inspect_err(warn).ok()
+    }
+
+    /// Reads the signals, and keeps the node condition true.
+    fn observe(&mut self) {
+        let (now, mut seen) = (Instant::now(), BTreeMap::new());
+        let observer = &self.observer;
+        let mut read = |signal| {
+            *seen
+                .entry(signal)
+                .or_insert_with(|| observer.observe(signal))
+        };
+        self.rules.update(now, &mut read);
+        if self.pressure == Pressure::Disk
+            && let Some(disk) = read(Signal::NodeFs)
+        {
+            let before = std::mem::replace(&mut self.disk_free, disk.free);
+            if before.saturating_sub(disk.free) >= rank::negligible(Resource::Disk) {
+                self.manager.disk_fills.notify_one();
+            }
+        }
+        let (pressure, is_under) = (self.pressure, self.rules.is_under_pressure(now));
+        self.manager
+            .conditions
+            .send_if_modified(|all| match is_under {
+                true => all.insert(pressure),
+                false => all.remove(&pressure),
+            });
+    }
+
+    /// The shortage of a signal as it is now, if it still is one.
+    fn recheck(&mut self, signal: Signal) -> Option<Shortage> {
+        self.observe();
+        self.rules.shortage_of(signal)
+    }
+
+    async fn reclaim(&mut self, shortage: Shortage) {
+        let (signal, deps) = (shortage.signal, self.manager.evictor.deps.clone());
+        let message = format!("Attempting to reclaim {}", signal.resource().name());
+        let node = &deps.config.node_name;
+        deps.recorder
+            .node(node, true, "EvictionThresholdMet", message);
+        if self.pressure == Pressure::Disk {
+            self.collect_garbage(signal).await;
+        }
+        if self.recheck(signal).is_some() && self.evict_one(shortage).await.is_none() {
+            if self.rules.shortage_of(signal).is_some() {
+                self.gave_up.insert(signal, Instant::now());
+            }
+            sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// Deletes dead containers and unused images, if they are on the signal's filesystem. Returns early if pods write so fast that
+    /// the disk would be full before.
+    async fn collect_garbage(&mut self, signal: Signal) {
+        let device = |signal| measure::device_of(self.observer.filesystem(signal));
+        if device(signal) != device(Signal::ImageFs) {
+            return;
+        }
+        if self.collection.as_ref().is_none_or(JoinHandle::is_finished) {
+            let collector = self.manager.collector.clone();
+            self.collection = Some(tokio::spawn(async move {
+                collector.delete_unused_containers().await;
+                collector.delete_unused_images().await;
+            }));
+        }
+        let (mut written, mut first) = (Trend::default(), None);
+        let mut deadline = Instant::now() + GC_TIMEOUT;
+        let mut available = self.rules.shortage_of(signal).map_or(0, |s| s.available);
+        while Instant::now() < deadline {
+            sleep(MIN_INTERVAL).await;
+            let Some(shortage) = self.recheck(signal) else {
+                return;
+            };
+            let is_finished = self.collection.as_ref().is_none_or(JoinHandle::is_finished);
+            if is_finished {
+                // containerd deletes in the background: the end is a second in which nothing became free.
+                let quiet = Instant::now() + Duration::from_secs(1);
+                let frees = shortage.available > available + rank::negligible(signal.resource());
+                deadline = if frees { quiet } else { deadline.min(quiet) };
+            }
+            available = shortage.available;
+            if shortage.is_urgent
+                && let Some(storage) = self.storage().await
+            {
+                let used: u64 = self.on_disk(signal, &storage).iter().map(|c| c.used).sum();
+                written.observe(Instant::now(), u64::MAX - used);
+                let grown = used.saturating_sub(*first.get_or_insert(used));
+                let left = shortage.available.saturating_sub(shortage.threshold / 2);
+                if grown >= rank::negligible(signal.resource()) && written.exhausts(left) {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn storage(&self) -> Option<Vec<Storage>> {
+        let evictor = &self.manager.evictor;
+        measure::storage(&evictor.deps, evictor.candidates()).await
+    }
+
+    fn on_disk(&self, signal: Signal, storage: &[Storage]) -> Vec<Candidate> {
+        let device = measure::device_of(self.observer.filesystem(signal));
+        let candidate = |one: &Storage| one.candidate(signal.resource(), device);
+        storage.iter().map(candidate).collect()
+    }
+
+    /// None if no pod was evicted.
+    async fn evict_one(&mut self, shortage: Shortage) -> Option<()> {
+        let evictor = self.manager.evictor.clone();
+        let (signal, deps, measured) = (shortage.signal, &evictor.deps, Instant::now());
+        let config = &deps.config.kubelet;
+        let candidates = if self.pressure == Pressure::Disk {
+            let storage = self.storage().await?;
+            let mut candidates = self.on_disk(signal, &storage);
+            // A pod above its own limit goes before all others.
+            let exceeds = |(index, one)| Some((index, limits::exceeded(one)?));
+            let above = storage.iter().enumerate().find_map(exceeds);
+            if let Some((index, eviction)) =
+                above.filter(|_| config.local_storage_capacity_isolation)
+            {
+                self.evict(signal, &candidates.swap_remove(index), eviction)
+                    .await;
+                return Some(());
+            }
+            candidates
+        } else {
+            let measure = |pod| measure::in_cgroup(deps, pod, signal.resource());
+            evictor.candidates().into_iter().map(measure).collect()
+        };
+        let mut victim = rank::victim(&shortage, candidates)?;
+        if self.pressure == Pressure::Memory {
+            measure::add_container_memory(deps, &mut victim).await;
+        }
+        // The kernel may have killed the cause meanwhile.
+        let shortage = self.recheck(signal)?;
+        let (message, annotations) = rank::explain(&shortage, &victim);
+        let eviction = Eviction {
+            signal: signal.name(),
+            message,
+            annotations,
+            grace_period: match shortage.kind {
+                Kind::Soft(_) => config.eviction_max_pod_grace_period,
+                Kind::Hard | Kind::Store => Some(HARD_GRACE_PERIOD),
+            },
+            is_disruption: true,
+        };
+        metrics::stats_used(signal.name(), measured.elapsed());
+        self.evict(signal, &victim, eviction).await;
+        Some(())
+    }
+
+    /// Evicts a pod, and waits until what it used is free. If the shortage gets worse meanwhile, the pod gets less time.
+    async fn evict(&mut self, signal: Signal, victim: &Candidate, eviction: Eviction) {
+        let (evictor, pod) = (self.manager.evictor.clone(), &victim.pod);
+        let own = Duration::from_secs(spec::grace_period_seconds(pod).unsigned_abs());
+        let mut grace = eviction.grace_period.map_or(own, |most| most.min(own));
+        let (started, mut is_killed) = (Instant::now(), false);
+        let mut lowest = self.rules.shortage_of(signal).map_or(0, |s| s.available);
+        evictor.evict(pod, eviction);
+        let mut reclaimed = evictor.pods.reclaimed(spec::uid(pod));
+        while started.elapsed().saturating_sub(grace) < CLEANUP_TIMEOUT {
+            let is_soft = |shortage: Shortage| matches!(shortage.kind, Kind::Soft(_));
+            if !is_killed && self.rules.shortages().any(|shortage| shortage.is_urgent) {
+                (grace, is_killed) = (Duration::ZERO, true);
+                evictor.hurry(pod, grace);
+            } else if grace > HARD_GRACE_PERIOD && !self.rules.shortages().all(is_soft) {
+                grace = HARD_GRACE_PERIOD;
+                evictor.hurry(pod, grace);
+            }
+            if (&mut reclaimed).now_or_never().is_some() {
+                break;
+            }
+            sleep(self.rules.interval().latest.min(4 * MIN_INTERVAL)).await;
+            lowest = self
+                .recheck(signal)
+                .map_or(lowest, |s| s.available.min(lowest));
+        }
+        let expected = lowest.saturating_add(victim.used / 10 * 9);
+        let deadline = Instant::now()
+            + match self.pressure {
+                Pressure::Disk => DISK_SETTLE_TIMEOUT,
+                Pressure::Memory | Pressure::Pid => KERNEL_SETTLE_TIMEOUT,
+            };
+        loop {
+            sleep(MIN_INTERVAL).await;
+            let is_freed = self.recheck(signal).is_none_or(|s| s.available >= expected);
+            if is_freed || Instant::now() >= deadline {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! What pods use at this moment. The runtime's numbers for writable layers are up to 10 s old, and those of `/stats/summary` a
+//! minute: by them, a pod that has just filled the disk would use nothing.
+
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::Pod;
+use node_core::mounts::overlay_upper_dirs;
+use node_core::thresholds::Resource;
+use node_core::{labels, spec};
+use node_runtime::logs::log_directory;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::rank::Candidate;
+use crate::cgroups::Cgroup;
+use crate::eviction::Dependencies;
+use crate::stats::group::Group;
+use crate::stats::volumes;
+use crate::stats::volumes::{Size, size_of};
+
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an eviction waits for the names of containers, which only its message needs.
+const NAMES_TIMEOUT: Duration = Duration::from_millis(100);
+/// What containers can write in the pod's directory beside its volumes: the hosts file and termination messages.
+const POD_FILES: [&str; 2] = ["etc-hosts", "containers"];
+
+/// Whose files they are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Owner {
+    Pod,
+    Volume(String),
+    /// Its writable layer, or its logs.
+    Container(String),
+}
+
+/// A part of a pod's ephemeral storage.
+#[derive(Debug, Clone)]
+pub(super) struct Files {
+    pub(super) owner: Owner,
+    /// Of their filesystem; None if that is not known.
+    pub(super) device: Option<u64>,
+    pub(super) size: Size,
+}
+
+/// The ephemeral storage of a pod.
+#[derive(Debug, Clone)]
+pub(super) struct Storage {
+    pub(super) pod: Arc<Pod>,
+    pub(super) files: Vec<Files>,
+}
+
+impl Storage {
+    /// What the pod uses of the filesystem `device`.
+    pub(super) fn candidate(&self, resource: Resource, device: Option<u64>) -> Candidate {
+        let mut candidate = Candidate::new(self.pod.clone(), 0);
+        let is_there = |files: &&Files| files.device.is_none() || files.device == device;
+        for files in self.files.iter().filter(is_there) {
+            let used = match resource {
+                Resource::Inodes => files.size.inodes,
+                _ => files.size.bytes,
+            };
+            candidate.used += used;
+            if let Owner::Container(name) = &files.owner {
+                *candidate.containers.entry(name.clone()).or_default() += used;
+            }
+        }
+        candidate
+    }
+}
+
+pub(super) fn device_of(path: &Path) -> Option<u64> {
+    std::fs::metadata(path).ok().map(|about| about.dev())
+}
+
+pub(super) fn group_of(deps: &Dependencies, pod: &Pod) -> Group {
+    Group::new(&deps.cgroups, deps.cgroups.path(&Cgroup::of(pod)))
+}
+
+/// The pod's working set, or its threads. A pod without a cgroup uses nothing.
+pub(super) fn in_cgroup(deps: &Dependencies, pod: Arc<Pod>, resource: Resource) -> Candidate {
+    let group = group_of(deps, &pod);
+    let used = match resource {
+        Resource::Memory => group.memory().map(|memory| memory.working_set),
+        _ => group.threads().map(|(threads, _)| threads),
+    };
+    Candidate::new(pod, used.unwrap_or(0))
+}
+
+/// Adds the working sets of the pod's containers.
+pub(super) async fn add_container_memory(deps: &Dependencies, candidate: &mut Candidate) {
+    let selector = [(labels::POD_UID, spec::uid(&candidate.pod))];
+    let listed = timeout(NAMES_TIMEOUT, deps.cri.list_containers(&selector)).await;
+    let group = group_of(deps, &candidate.pod);
+    for container in listed.into_iter().flatten().flatten() {
+        if let Some(name) = container.labels.get(labels::CONTAINER_NAME)
+            && let Some(memory) = group.container(&container.id).memory()
+        {
+            candidate
+                .containers
+                .insert(name.clone(), memory.working_set);
+        }
+    }
+}
+
+/// Counts the files of these pods. None if the runtime does not say what runs.
+pub(super) async fn storage(deps: &Arc<Dependencies>, pods: Vec<Arc<Pod>>) -> Option<Vec<Storage>> {
+    let layers = timeout(RUNTIME_TIMEOUT, layers(deps)).await.ok()?.ok()?;
+    let (deps, (done, counted)) = (deps.clone(), oneshot::channel());
+    let count = move || {
+        let of_pod = |pod| storage_of(&deps, pod, &layers);
+        let _ = done.send(pods.into_iter().map(of_pod).collect());
+    };
+    // On the runtime's own threads it would keep an agent that stops waiting.
+    std::thread::Builder::new().spawn(count).ok()?;
+    counted.await.ok()
+}
+
+/// The writable layer of a running container.
+enum Layer {
+    Directory(PathBuf),
+    /// As the runtime last counted it, for snapshotters other than overlayfs.
+    Reported(Size),
+}
+
+/// By the pod's uid, with the containers' names.
+type Layers = HashMap<String, Vec<(String, Layer)>>;
+
+async fn layers(deps: &Dependencies) -> Result<Layers, tonic::Status> {
+    let mut containers = deps.cri.list_containers(&[]).await?;
+    containers.retain(|c| c.state() == cri::ContainerState::ContainerRunning);
+    // containerd mounts a container's root at `…/ID/rootfs`.
+    let by_id = |(point, upper): (PathBuf, PathBuf)| {
+        let id = point.parent()?.file_name()?.to_str()?.to_owned();
+        Some((id, Layer::Directory(upper)))
+    };
+    let mut found: HashMap<String, Layer> =
+        overlay_upper_dirs().into_iter().filter_map(by_id).collect();
+    if containers.iter().any(|c| !found.contains_key(&c.id)) {
+        for stats in deps.cri.list_container_stats(&[]).await? {
+            if let (Some(attributes), Some(layer)) = (stats.attributes, stats.writable_layer) {
+                let reported = Layer::Reported(Size {
+                    bytes: layer.used_bytes.map_or(0, |bytes| bytes.value),
+                    inodes: layer.inodes_used.map_or(0, |inodes| inodes.value),
+                });
+                found.entry(attributes.id).or_insert(reported);
+            }
+        }
+    }
+    let mut layers = Layers::new();
+    for mut container in containers {
+        if let Some(uid) = container.labels.remove(labels::POD_UID)
+            && let Some(name) = container.labels.remove(labels::CONTAINER_NAME)
+            && let Some(layer) = found.remove(&container.id)
+        {
+            layers.entry(uid).or_default().push((name, layer));
+        }
+    }
+    Ok(layers)
+}
+
+fn storage_of(deps: &Dependencies, pod: Arc<Pod>, layers: &Layers) -> Storage {
+    let count = |owner, path: &Path| Files {
+        owner,
+        device: device_of(path),
+        size: size_of(path),
+    };
+    let uid = spec::uid(&pod);
+    let directory = deps.volumes.pod_dir(uid);
+    let mut files = Vec::from(POD_FILES.map(|name| count(Owner::Pod, &directory.join(name))));
+    let volumes = volumes::list(&pod, &directory).into_iter();
+    let volumes = volumes.filter(|volume| volume.ephemeral);
+    files.extend(volumes.map(|volume| count(Owner::Volume(volume.name), &volume.path)));
+    let logs = PathBuf::from(log_directory(spec::namespace(&pod), spec::name(&pod), uid));
+    for container in spec::every_container(&pod) {
+        let owner = Owner::Container(container.name.clone());
+        files.push(count(owner, &logs.join(&container.name)));
+    }
+    for (name, layer) in layers.get(uid).into_iter().flatten() {
+        let owner = Owner::Container(name.clone());
+        files.push(match layer {
+            Layer::Directory(path) => count(owner, path),
+            Layer::Reported(size) => Files {
+                owner,
+                device: None,
+                size: *size,
+            },
+        });
+    }
+    Storage { pod, files }
+}

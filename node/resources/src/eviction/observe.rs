@@ -1,0 +1,112 @@
+//! Reads the signals: a few files of the kernel, and `statvfs`. No pod is looked at.
+//!
+//! Upstream: `makeSignalObservations` in `pkg/kubelet/eviction/helpers.go`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk_space::{DiskSpace, Usage};
+
+use node_core::thresholds::{Signal, Supply};
+
+use crate::cgroups::Cgroup;
+use crate::eviction::Dependencies;
+use crate::host;
+use crate::host::HostMemory;
+use crate::stats::group::{Group, Memory};
+
+const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Observer {
+    deps: Arc<Dependencies>,
+    /// Where the runtime keeps images and writable layers, once it has said so.
+    image_fs: Option<PathBuf>,
+}
+
+impl Observer {
+    pub(super) fn new(deps: Arc<Dependencies>) -> Observer {
+        Observer {
+            deps,
+            image_fs: None,
+        }
+    }
+
+    /// Asks the runtime, unless it has answered before.
+    pub(super) async fn find_image_fs(&mut self) {
+        if self.image_fs.is_none()
+            && let Ok(Ok(path)) =
+                tokio::time::timeout(RUNTIME_TIMEOUT, self.deps.cri.image_filesystem()).await
+        {
+            self.image_fs = path.or_else(|| Some(self.deps.config.data_dir.clone()));
+        }
+    }
+
+    /// A path on the filesystem of a disk's signal.
+    pub(super) fn filesystem(&self, signal: Signal) -> &Path {
+        match (signal, &self.image_fs) {
+            (Signal::ImageFs | Signal::ImageFsInodes, Some(path)) => path,
+            _ => &self.deps.config.data_dir,
+        }
+    }
+
+    /// The root of the cgroups that the agent sees, and the cgroup of all pods. In a container, the root has the container's limits.
+    pub(super) fn groups(&self) -> [Group; 2] {
+        let cgroups = &self.deps.cgroups;
+        ["/".to_owned(), cgroups.path(&Cgroup::Pods)].map(|path| Group::new(cgroups, path))
+    }
+
+    /// None if the signal has no limit, or cannot be read.
+    pub(super) fn observe(&self, signal: Signal) -> Option<Supply> {
+        let disk = |part: fn(DiskSpace) -> Usage| {
+            let usage = part(DiskSpace::of(self.filesystem(signal)).ok()?);
+            Some(Supply {
+                free: usage.available,
+                all: usage.total,
+            })
+        };
+        match signal {
+            Signal::Memory => {
+                let ([root, _], machine) = (self.groups(), HostMemory::read());
+                let machine = Supply {
+                    free: machine.available,
+                    all: machine.total,
+                };
+                scarcest([Some(machine), memory(&root, host::memory_limit())])
+            }
+            Signal::AllocatableMemory => {
+                let Memory {
+                    limit, working_set, ..
+                } = self.groups()[1].memory()?;
+                Some(left(limit?, working_set))
+            }
+            Signal::NodeFs | Signal::ImageFs => disk(|disk| disk.bytes),
+            Signal::NodeFsInodes | Signal::ImageFsInodes => disk(|disk| disk.inodes),
+            Signal::Pid => {
+                let [root, pods] = self.groups().map(|group| {
+                    let (used, limit) = group.threads().filter(|(_, limit)| *limit > 0)?;
+                    Some(left(limit, used))
+                });
+                let (limit, used) = host::processes();
+                scarcest([Some(left(limit, used)), root, pods])
+            }
+        }
+    }
+}
+
+fn left(all: u64, used: u64) -> Supply {
+    let free = all.saturating_sub(used);
+    Supply { free, all }
+}
+
+fn memory(group: &Group, limit: Option<u64>) -> Option<Supply> {
+    Some(left(limit?, group.memory()?.working_set))
+}
+
+/// Of nested limits, the one that is reached first.
+fn scarcest<const N: usize>(limits: [Option<Supply>; N]) -> Option<Supply> {
+    limits.into_iter().flatten().reduce(|a, b| Supply {
+        free: a.free.min(b.free),
+        all: a.all.min(b.all),
+    })
+}

@@ -1,0 +1,301 @@
+//! The decisions of eviction: thresholds over time, intervals, the order of pods, messages, and pods' own limits.
+
+use std::time::{Duration, Instant};
+
+use node_core::thresholds::{Resource, Signal, Supply, Thresholds};
+use k8s_openapi::api::core::v1::Pod;
+use node_core::config::KubeletConfig;
+use node_core::spec;
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::measure::{Files, Owner, Storage};
+use super::rank;
+use super::rank::Candidate;
+use super::rules::{Kind, Rules, Shortage};
+use super::*;
+use crate::stats::volumes::Size;
+
+const MIB: u64 = 1 << 20;
+
+/// The rules of a node with 100 000 MiB of everything, and its clock.
+struct Node {
+    rules: Rules,
+    start: Instant,
+}
+
+impl Node {
+    fn new(pressure: Pressure, is_master: bool, set: impl FnOnce(&mut KubeletConfig)) -> Node {
+        let mut config = KubeletConfig::default();
+        set(&mut config);
+        Node {
+            rules: Rules::new(&config, is_master, pressure),
+            start: Instant::now(),
+        }
+    }
+
+    /// Whether it is under pressure, and its most pressing shortage, when so much of `signal` is free.
+    fn at(&mut self, time: Duration, signal: Signal, free: u64) -> (bool, Option<Shortage>) {
+        let (now, all) = (self.start + time, 100_000 * MIB);
+        let observe = |asked| (asked == signal).then_some(Supply { free, all });
+        self.rules.update(now, observe);
+        let shortage = self.rules.shortages().next();
+        (self.rules.is_under_pressure(now), shortage)
+    }
+
+    /// Rows of seconds, free MiB, the condition, and the kind of threshold that evicts.
+    fn goes(mut self, signal: Signal, rows: &[(u64, u64, bool, Option<Kind>)]) {
+        for &(seconds, free, is_under_pressure, kind) in rows {
+            let (pressure, shortage) = self.at(Duration::from_secs(seconds), signal, free * MIB);
+            let found = (pressure, shortage.map(|shortage| shortage.kind));
+            assert_eq!(found, (is_under_pressure, kind), "at {seconds} s");
+        }
+    }
+}
+
+#[test]
+fn a_condition_outlasts_its_threshold_by_the_transition_period() {
+    for signal in [Signal::Memory, Signal::AllocatableMemory] {
+        let rows = [
+            (0, 100, false, None),
+            (10, 99, true, Some(Kind::Hard)),
+            (20, 100, true, None),
+            (309, 5000, true, None),
+            (310, 5000, false, None),
+        ];
+        Node::new(Pressure::Memory, false, |_| {}).goes(signal, &rows);
+    }
+    let unenforced = Node::new(Pressure::Memory, false, |c| {
+        c.enforce_node_allocatable.clear()
+    });
+    unenforced.goes(Signal::AllocatableMemory, &[(0, 1, false, None)]);
+}
+
+#[test]
+fn a_soft_threshold_must_be_met_for_all_of_its_grace_period() {
+    let minute = Duration::from_secs(60);
+    let node = Node::new(Pressure::Memory, false, |config| {
+        config.eviction_soft = "memory.available<1%".parse().unwrap();
+        config.eviction_soft_grace_period = [("memory.available".into(), minute)].into();
+        config.eviction_pressure_transition_period = Duration::ZERO;
+    });
+    let rows = [
+        (0, 999, true, None),
+        (50, 1000, false, None),
+        (60, 999, true, None),
+        (119, 999, true, None),
+        (120, 999, true, Some(Kind::Soft(minute))),
+        (130, 99, true, Some(Kind::Hard)),
+    ];
+    node.goes(Signal::Memory, &rows);
+}
+
+#[test]
+fn minimum_reclaim_counts_once_a_threshold_was_met() {
+    let node = Node::new(Pressure::Disk, false, |config| {
+        config.eviction_minimum_reclaim = "nodefs.available=500Mi".parse().unwrap();
+    });
+    let rows = [
+        (0, 5100, false, None),
+        (10, 4999, true, Some(Kind::Hard)),
+        (20, 5499, true, Some(Kind::Hard)),
+        (30, 5500, true, None),
+        (40, 5100, true, None),
+    ];
+    node.goes(Signal::NodeFs, &rows);
+}
+
+#[test]
+fn a_master_keeps_space_for_the_store_without_any_threshold() {
+    let node = |is_master| {
+        Node::new(Pressure::Disk, is_master, |c| {
+            c.eviction_hard = Thresholds::default()
+        })
+    };
+    node(false).goes(Signal::NodeFs, &[(0, 1, false, None)]);
+    let rows = [(0, 128, false, None), (1, 127, true, Some(Kind::Store))];
+    node(true).goes(Signal::NodeFs, &rows);
+}
+
+#[test]
+fn a_node_at_rest_is_rarely_looked_at() {
+    for (free, seconds) in [(20_000, 10), (4196, 4), (101, 1), (50, 1)] {
+        let mut node = Node::new(Pressure::Memory, false, |_| {});
+        for time in [0, 10] {
+            let (_, shortage) = node.at(Duration::from_secs(time), Signal::Memory, free * MIB);
+            assert!(shortage.is_none_or(|shortage| !shortage.is_urgent));
+        }
+        assert_eq!(node.rules.interval().latest.as_secs(), seconds, "{free}");
+    }
+}
+
+proptest! {
+    /// Whenever it begins, up to the rate that is assumed.
+    #[test]
+    fn a_leak_is_found_soon_after_the_threshold(
+        free in 1200..50_000u64,
+        begins in 0..30_000u64,
+        rate in 50..1000u64,
+    ) {
+        let mut node = Node::new(Pressure::Memory, false, |_| {});
+        let mut time = Duration::ZERO;
+        let shortage = loop {
+            let leaks_for = time.saturating_sub(Duration::from_millis(begins));
+            let taken = (leaks_for.as_secs_f64() * (rate * MIB) as f64) as u64;
+            let (_, shortage) = node.at(time, Signal::Memory, (free * MIB).saturating_sub(taken));
+            if let Some(shortage) = shortage {
+                break shortage;
+            }
+            time += node.rules.interval().latest;
+        };
+        prop_assert!(shortage.available > 45 * MIB && shortage.is_urgent, "{shortage:?}");
+    }
+}
+
+fn pod(name: &str, mut spec: Value) -> Arc<Pod> {
+    if spec["containers"].is_null() {
+        spec["containers"] = json!([{"name": "c"}]);
+    }
+    let pod = json!({"metadata": {"name": name}, "spec": spec});
+    Arc::new(serde_json::from_value(pod).expect("a pod"))
+}
+
+fn shortage(signal: Signal, kind: Kind) -> Shortage {
+    Shortage {
+        signal,
+        kind,
+        threshold: 100 * MIB,
+        available: 1000 << 10,
+        is_urgent: false,
+    }
+}
+
+#[test]
+fn pods_are_evicted_in_the_kubelets_order() {
+    let candidate = |(name, priority, request, used): (&str, i32, u64, u64)| {
+        let request = format!("{request}Mi");
+        let requests = json!({"memory": request, "ephemeral-storage": request});
+        let containers = json!([{"name": "c", "resources": {"requests": requests}}]);
+        let spec = json!({"priority": priority, "containers": containers});
+        Candidate::new(pod(name, spec), used * MIB)
+    };
+    let order = |signal, kind| {
+        let mut left = Vec::from(
+            [
+                ("critical", 2_000_000_000, 0, 900),
+                ("high", 1000, 0, 800),
+                ("within", -10, 500, 400),
+                ("near", 0, 300, 310),
+                ("far", 0, 100, 200),
+                ("low", -5, 0, 1),
+                ("unused", 0, 0, 0),
+            ]
+            .map(candidate),
+        );
+        let mut order = Vec::new();
+        while let Some(victim) = rank::victim(&shortage(signal, kind), left.clone()) {
+            left.retain(|other| other.pod != victim.pod);
+            order.push(spec::name(&victim.pod).to_owned());
+        }
+        order.join(" ")
+    };
+    for (signal, kind, expected) in [
+        (
+            Signal::Memory,
+            Kind::Hard,
+            "low far near high within unused",
+        ),
+        (
+            Signal::ImageFs,
+            Kind::Hard,
+            "low far near high within unused",
+        ),
+        (Signal::NodeFs, Kind::Store, "low far near high within"),
+        (
+            Signal::NodeFsInodes,
+            Kind::Hard,
+            "within low near far high unused",
+        ),
+        (Signal::Pid, Kind::Hard, "within low near far unused high"),
+    ] {
+        assert_eq!(order(signal, kind), expected, "{signal:?}");
+    }
+}
+
+#[test]
+fn the_message_names_the_containers_above_their_requests() {
+    let asks = |name: &str| json!({"name": name, "resources": {"requests": {"memory": "64Mi"}}});
+    let spec = json!({"containers": [asks("a"), asks("b"), {"name": "c"}]});
+    let mut victim = Candidate::new(pod("p", spec), 0);
+    let used = [("a", 64 * MIB), ("b", 65 * MIB), ("c", 4096)];
+    victim.containers = used.map(|(name, used)| (name.into(), used)).into();
+    let (message, annotations) = rank::explain(&shortage(Signal::Memory, Kind::Hard), &victim);
+    assert_eq!(
+        message,
+        "The node was low on resource: memory. Threshold quantity: 100Mi, available: 1000Ki. \
+         Container b was using 65Mi, request is 64Mi, has larger consumption of memory. \
+         Container c was using 4Ki, request is 0, has larger consumption of memory. "
+    );
+    let expected = json!({"offending_containers": "b,c", "offending_containers_usage": "65Mi,4Ki", "starved_resource": "memory"});
+    assert_eq!(json!(annotations), expected);
+}
+
+/// MiB in an emptyDir on device 1, and in the layers of two containers on device 2.
+fn storage(pod: &Arc<Pod>, [volume, a, b]: [u64; 3]) -> Storage {
+    let files = [
+        (Owner::Volume("v".into()), 1, volume),
+        (Owner::Container("a".into()), 2, a),
+        (Owner::Container("b".into()), 2, b),
+    ];
+    let files = files.map(|(owner, device, mebibytes)| Files {
+        owner,
+        device: Some(device),
+        size: Size {
+            bytes: mebibytes * MIB,
+            inodes: 1,
+        },
+    });
+    Storage {
+        pod: pod.clone(),
+        files: files.into(),
+    }
+}
+
+#[test]
+fn a_pod_is_ranked_by_its_files_on_the_filesystem_that_is_short() {
+    let storage = storage(&pod("p", json!({})), [1, 2, 4]);
+    let used = |resource, device| storage.candidate(resource, Some(device)).used;
+    assert_eq!([1, 2].map(|d| used(Resource::Disk, d)), [MIB, 6 * MIB]);
+    assert_eq!(used(Resource::Inodes, 2), 2);
+}
+
+#[test]
+fn each_limit_of_a_pod_is_enforced() {
+    let limited =
+        |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
+    let volumes =
+        |medium: &str| json!([{"name": "v", "emptyDir": {"sizeLimit": "3Mi", "medium": medium}}]);
+    let spec = json!({"containers": [limited("a"), limited("b")], "volumes": volumes("")});
+    let limited = pod("p", spec);
+    for (used, expected) in [
+        ([3, 5, 2], ""),
+        (
+            [4, 9, 9],
+            r#"Usage of EmptyDir volume "v" exceeds the limit "3Mi". "#,
+        ),
+        (
+            [3, 4, 4],
+            "Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. ",
+        ),
+        (
+            [0, 0, 6],
+            r#"Container b exceeded its local ephemeral storage limit "5Mi". "#,
+        ),
+    ] {
+        let eviction = limits::exceeded(&storage(&limited, used));
+        assert_eq!(eviction.map(|e| e.message).unwrap_or_default(), expected);
+    }
+    let in_memory = pod("p", json!({"volumes": volumes("Memory")}));
+    assert!(limits::has_limit(&limited) && !limits::has_limit(&in_memory));
+    assert_eq!(limits::exceeded(&storage(&in_memory, [9, 9, 9])), None);
+}

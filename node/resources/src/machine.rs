@@ -1,0 +1,92 @@
+//! Reads the machine's capacity and identity: CPUs, memory, disk, names. Linux only.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use disk_space::DiskSpace;
+
+use crate::host;
+use crate::host::HostMemory;
+
+/// Facts about the machine that do not change while it runs.
+#[derive(Debug, Clone, Default)]
+pub struct Machine {
+    pub cpus: u64,
+    /// In a container, no more than its limit.
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    /// Bytes of huge pages, by page size as Kubernetes names it: `2Mi`.
+    pub huge_pages: BTreeMap<String, u64>,
+    pub machine_id: String,
+    pub system_uuid: String,
+    pub boot_id: String,
+    pub kernel: String,
+    pub os_image: String,
+    pub architecture: &'static str,
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path)
+        .unwrap_or_default()
+        .trim()
+        .to_string()
+}
+
+impl Machine {
+    /// Reads the machine; disk space is that of the filesystem at `path`.
+    pub fn read(path: &Path) -> Machine {
+        let uname = nix::sys::utsname::uname().ok();
+        let release = read("/etc/os-release");
+        let pretty = release.lines().find_map(|l| l.strip_prefix("PRETTY_NAME="));
+        let disk = DiskSpace::of(path).ok();
+        let machine_id = [read("/etc/machine-id"), read("/var/lib/dbus/machine-id")];
+        Machine {
+            cpus: crate::cpu_manager::usable_cpus().len() as u64,
+            memory_bytes: host::memory_limit().unwrap_or_else(|| HostMemory::read().total),
+            disk_bytes: disk.map_or(0, |d| d.bytes.total),
+            huge_pages: huge_pages(),
+            machine_id: machine_id
+                .into_iter()
+                .find(|id| !id.is_empty())
+                .unwrap_or_default(),
+            system_uuid: read("/sys/class/dmi/id/product_uuid"),
+            boot_id: read("/proc/sys/kernel/random/boot_id"),
+            kernel: uname
+                .map(|u| u.release().to_string_lossy().into_owned())
+                .unwrap_or_default(),
+            os_image: pretty.map_or("Linux".into(), |p| p.trim_matches('"').to_string()),
+            architecture: match std::env::consts::ARCH {
+                "x86_64" => "amd64",
+                "aarch64" => "arm64",
+                other => other,
+            },
+        }
+    }
+}
+
+fn huge_pages() -> BTreeMap<String, u64> {
+    let entries = std::fs::read_dir("/sys/kernel/mm/hugepages")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let one = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let kilobytes: u64 = name
+            .strip_prefix("hugepages-")?
+            .strip_suffix("kB")?
+            .parse()
+            .ok()?;
+        let count: u64 = std::fs::read_to_string(entry.path().join("nr_hugepages"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        let size = match kilobytes {
+            k if k % (1 << 20) == 0 => format!("{}Gi", k >> 20),
+            k if k % (1 << 10) == 0 => format!("{}Mi", k >> 10),
+            k => format!("{k}Ki"),
+        };
+        Some((size, count * kilobytes * 1024))
+    };
+    entries.filter_map(one).collect()
+}

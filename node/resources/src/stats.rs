@@ -1,0 +1,52 @@
+//! The resource usage of the node, its pods and their containers: what `/stats/summary`, the metrics and eviction read.
+//!
+//! Nothing is measured until somebody asks.
+//!
+//! Upstream: `pkg/kubelet/stats`.
+
+pub mod group;
+mod pressure;
+mod process;
+mod running;
+pub mod samples;
+mod usage;
+pub mod volumes;
+
+use std::sync::Arc;
+
+use node_core::pod_set::PodSet;
+use node_runtime::cri::Cri;
+use node_volumes::Volumes;
+
+use crate::cgroups::Cgroups;
+
+pub use pressure::Pressure;
+pub use running::{Container, Pod, running};
+pub use usage::Usage;
+
+/// What the collection of statistics needs from the rest of the agent.
+pub struct Dependencies {
+    pub cri: Cri,
+    pub volumes: Arc<Volumes>,
+    pub cgroups: Cgroups,
+}
+
+/// Where statistics come from, and what is remembered from one request to the next.
+#[derive(Clone)]
+pub struct Provider {
+    deps: Arc<Dependencies>,
+    pods: Arc<dyn PodSet>,
+    samples: Arc<samples::Samples>,
+    sizes: volumes::Sizes,
+}
+
+impl Provider {
+    pub fn new(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Provider {
+        Provider {
+            deps,
+            pods,
+            samples: Arc::default(),
+            sizes: volumes::Sizes::default(),
+        }
+    }
+}

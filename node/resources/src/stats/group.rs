@@ -1,0 +1,335 @@
+//! The statistics of one cgroup, for cgroup v1 and v2. Times are in nanoseconds, sizes in bytes.
+//!
+//! A missing file means an unknown value: kernels differ in what they were built with.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::pressure::Pressure;
+use crate::cgroups::Cgroups;
+
+/// Limits from here on are none: version 1 writes the largest number that it has, rounded to pages.
+const UNLIMITED: u64 = 1 << 62;
+/// What a tick of version 1 lasts.
+const TICK: u64 = 10_000_000;
+
+/// A cgroup, by its path below the root of the tree.
+#[derive(Debug, Clone)]
+pub struct Group {
+    pub path: String,
+    cpuacct: PathBuf,
+    cpu: PathBuf,
+    memory: PathBuf,
+    blkio: PathBuf,
+    pids: PathBuf,
+}
+
+/// CPU time and throttling.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CpuStats {
+    pub total: u64,
+    pub user: u64,
+    pub system: u64,
+    /// Microseconds in each period; none without a limit.
+    pub quota: Option<u64>,
+    /// Microseconds.
+    pub period: u64,
+    pub shares: u64,
+    pub periods: u64,
+    pub throttled_periods: u64,
+    pub throttled: u64,
+}
+
+/// Memory by what it is used for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Memory {
+    pub usage: u64,
+    /// Without the files that the kernel can drop at once.
+    pub working_set: u64,
+    pub rss: u64,
+    pub cache: u64,
+    pub swap: u64,
+    pub mapped_file: u64,
+    pub page_faults: u64,
+    pub major_page_faults: u64,
+    pub limit: Option<u64>,
+    /// How often the limit was met, and how often a process was killed for it.
+    pub limit_hits: u64,
+    pub oom_kills: u64,
+    pub max_usage: u64,
+}
+
+/// What went to and came from one disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Disk {
+    /// `MAJOR:MINOR`.
+    pub number: String,
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+    pub reads: u64,
+    pub writes: u64,
+}
+
+impl Group {
+    pub fn new(cgroups: &Cgroups, path: String) -> Group {
+        Group::at(path, |controller, path| cgroups.directory(controller, path))
+    }
+
+    fn at(path: String, directory: impl Fn(&str, &str) -> PathBuf) -> Group {
+        Group {
+            cpuacct: directory("cpuacct", &path),
+            cpu: directory("cpu", &path),
+            memory: directory("memory", &path),
+            blkio: directory("blkio", &path),
+            pids: directory("pids", &path),
+            path,
+        }
+    }
+
+    /// The group of a container or sandbox below that of its pod.
+    pub fn container(&self, id: &str) -> Group {
+        let name = match self.path.ends_with(".slice") {
+            true => format!("cri-containerd-{id}.scope"),
+            false => id.to_owned(),
+        };
+        Group {
+            path: format!("{}/{name}", self.path),
+            cpuacct: self.cpuacct.join(&name),
+            cpu: self.cpu.join(&name),
+            memory: self.memory.join(&name),
+            blkio: self.blkio.join(&name),
+            pids: self.pids.join(&name),
+        }
+    }
+
+    /// CPU time since the group was made.
+    pub fn cpu_time(&self) -> Option<u64> {
+        number(&self.cpuacct.join("cpuacct.usage")).or_else(|| {
+            let stat = Flat::read(&self.cpu.join("cpu.stat"))?;
+            stat.find("usage_usec").map(|micros| micros * 1000)
+        })
+    }
+
+    /// CPU usage, throttling and limits.
+    pub fn cpu_stats(&self) -> Option<CpuStats> {
+        let total = self.cpu_time()?;
+        let stat = Flat::read(&self.cpu.join("cpu.stat")).unwrap_or_default();
+        let times = Flat::read(&self.cpuacct.join("cpuacct.stat"));
+        let of = |name: &str, old: &str| match &times {
+            Some(times) => times.get(old) * TICK,
+            None => stat.get(name) * 1000,
+        };
+        let (quota, period, shares) = self.cpu_limits();
+        Some(CpuStats {
+            total,
+            user: of("user_usec", "user"),
+            system: of("system_usec", "system"),
+            quota,
+            period,
+            shares,
+            periods: stat.get("nr_periods"),
+            throttled_periods: stat.get("nr_throttled"),
+            throttled: match stat.find("throttled_usec") {
+                Some(micros) => micros * 1000,
+                None => stat.get("throttled_time"),
+            },
+        })
+    }
+
+    /// Quota, period and shares.
+    fn cpu_limits(&self) -> (Option<u64>, u64, u64) {
+        if let Some(max) = text(&self.cpu.join("cpu.max")) {
+            let (quota, period) = max.split_once(' ').unwrap_or((&max, ""));
+            let weight = number(&self.cpu.join("cpu.weight")).unwrap_or(1).max(1);
+            // The kernel's weights are 1 to 10000 where shares were 2 to 262144.
+            let shares = 2 + (weight - 1) * 262_142 / 9999;
+            return (quota.parse().ok(), period.parse().unwrap_or(0), shares);
+        }
+        let read = |file: &str| number(&self.cpu.join(file));
+        (
+            read("cpu.cfs_quota_us"),
+            read("cpu.cfs_period_us").unwrap_or(0),
+            read("cpu.shares").unwrap_or(0),
+        )
+    }
+
+    /// All about memory.
+    pub fn memory(&self) -> Option<Memory> {
+        let read = |file: &str| number(&self.memory.join(file));
+        let stat = Flat::read(&self.memory.join("memory.stat")).unwrap_or_default();
+        let limit = |file: &str| read(file).filter(|limit| *limit < UNLIMITED);
+        if let Some(usage) = read("memory.current") {
+            let events = Flat::read(&self.memory.join("memory.events")).unwrap_or_default();
+            return Some(Memory {
+                usage,
+                working_set: usage.saturating_sub(stat.get("inactive_file")),
+                rss: stat.get("anon"),
+                cache: stat.get("file"),
+                swap: read("memory.swap.current").unwrap_or(0),
+                mapped_file: stat.get("file_mapped"),
+                page_faults: stat.get("pgfault"),
+                major_page_faults: stat.get("pgmajfault"),
+                limit: limit("memory.max"),
+                limit_hits: events.get("max"),
+                oom_kills: events.get("oom_kill"),
+                max_usage: read("memory.peak").unwrap_or(0),
+            });
+        }
+        let usage = read("memory.usage_in_bytes")?;
+        let oom = Flat::read(&self.memory.join("memory.oom_control")).unwrap_or_default();
+        Some(Memory {
+            usage,
+            working_set: usage.saturating_sub(stat.get("total_inactive_file")),
+            rss: stat.get("total_rss"),
+            cache: stat.get("total_cache"),
+            swap: stat.get("total_swap"),
+            mapped_file: stat.get("total_mapped_file"),
+            page_faults: stat.get("total_pgfault"),
+            major_page_faults: stat.get("total_pgmajfault"),
+            limit: limit("memory.limit_in_bytes"),
+            limit_hits: read("memory.failcnt").unwrap_or(0),
+            oom_kills: oom.get("oom_kill"),
+            max_usage: read("memory.max_usage_in_bytes").unwrap_or(0),
+        })
+    }
+
+    /// Reads and writes of each disk.
+    pub fn disks(&self) -> Vec<Disk> {
+        if let Some(stat) = text(&self.blkio.join("io.stat")) {
+            return stat.lines().filter_map(disk_v2).collect();
+        }
+        let mut disks: Vec<Disk> = Vec::new();
+        for (file, bytes) in [
+            ("blkio.throttle.io_service_bytes", true),
+            ("blkio.throttle.io_serviced", false),
+        ] {
+            let counted = text(&self.blkio.join(file)).unwrap_or_default();
+            for line in counted.lines() {
+                add_disk_v1(&mut disks, line, bytes);
+            }
+        }
+        disks
+    }
+
+    /// Threads, and the most that there may be; 0 is no limit.
+    pub fn threads(&self) -> Option<(u64, u64)> {
+        let now = number(&self.pids.join("pids.current"))?;
+        Some((now, number(&self.pids.join("pids.max")).unwrap_or(0)))
+    }
+
+    /// Waits for `cpu`, `memory` or `io`; none with version 1 of cgroups.
+    pub fn pressure(&self, resource: &str) -> Option<Pressure> {
+        Pressure::read(&self.cpu.join(format!("{resource}.pressure")))
+    }
+
+    /// Sends SIGKILL to all processes in the group and below it.
+    pub fn kill(&self) {
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.memory.join("cgroup.kill"));
+        if file.and_then(|mut file| file.write_all(b"1")).is_err() {
+            kill_below(&self.memory);
+        }
+    }
+
+    /// The ids of the processes in the group itself.
+    pub fn processes(&self) -> Vec<u32> {
+        let text = text(&self.memory.join("cgroup.procs")).unwrap_or_default();
+        text.lines().filter_map(|line| line.parse().ok()).collect()
+    }
+}
+
+fn kill_below(directory: &std::path::Path) {
+    let processes = text(&directory.join("cgroup.procs")).unwrap_or_default();
+    // Processes outside the agent's PID namespace are shown as 0, which `from_raw` refuses.
+    for process in processes
+        .lines()
+        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+    {
+        let _ = kill_process(process, Signal::KILL);
+    }
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        kill_below(&child.path());
+    }
+}
+
+fn text(path: &std::path::Path) -> Option<String> {
+    let text = std::fs::read_to_string(path).ok()?;
+    Some(text.trim().to_owned())
+}
+
+fn number(path: &std::path::Path) -> Option<u64> {
+    text(path)?.parse().ok()
+}
+
+/// A file of `name number` lines.
+#[derive(Default)]
+struct Flat(String);
+
+impl Flat {
+    fn read(path: &std::path::Path) -> Option<Flat> {
+        text(path).map(Flat)
+    }
+
+    fn find(&self, name: &str) -> Option<u64> {
+        let mut lines = self.0.lines();
+        lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
+    fn get(&self, name: &str) -> u64 {
+        self.find(name).unwrap_or(0)
+    }
+}
+
+/// `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
+fn disk_v2(line: &str) -> Option<Disk> {
+    let (number, rest) = line.split_once(' ')?;
+    let value = |name: &str| {
+        let mut fields = rest.split(' ').filter_map(|field| field.split_once('='));
+        fields
+            .find(|(key, _)| *key == name)
+            .and_then(|(_, value)| value.parse().ok())
+            .unwrap_or(0)
+    };
+    Some(Disk {
+        number: number.to_owned(),
+        read_bytes: value("rbytes"),
+        written_bytes: value("wbytes"),
+        reads: value("rios"),
+        writes: value("wios"),
+    })
+}
+
+/// `8:0 Read 1`.
+fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, bytes: bool) {
+    let mut words = line.split(' ');
+    let (Some(number), Some(operation), Some(value)) = (words.next(), words.next(), words.next())
+    else {
+        return;
+    };
+    let value: u64 = value.parse().unwrap_or(0);
+    let at = disks.iter().position(|d| d.number == number);
+    let at = at.unwrap_or_else(|| {
+        disks.push(Disk {
+            number: number.to_owned(),
+            ..Disk::default()
+        });
+        disks.len() - 1
+    });
+    let disk = &mut disks[at];
+    match (operation, bytes) {
+        ("Read", true) => disk.read_bytes = value,
+        ("Write", true) => disk.written_bytes = value,
+        ("Read", false) => disk.reads = value,
+        ("Write", false) => disk.writes = value,
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+#[path = "group_tests.rs"]
+mod tests;

@@ -1,0 +1,71 @@
+//! How long the processes of a cgroup waited for a resource: the kernel's pressure stall information, which cgroup v2 has.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+/// Waits for one resource.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Pressure {
+    /// While at least one process waited.
+    pub some: Stall,
+    /// While all did.
+    pub full: Stall,
+}
+
+/// A share of the time in percent over some seconds, and all of it in microseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Stall {
+    avg10: f64,
+    avg60: f64,
+    avg300: f64,
+    pub total: u64,
+}
+
+impl Pressure {
+    pub(super) fn read(file: &Path) -> Option<Pressure> {
+        let text = std::fs::read_to_string(file).ok()?;
+        let line = |name| {
+            let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+            let value = |key| {
+                let mut fields = line.split(' ').filter_map(|field| field.split_once('='));
+                fields
+                    .find(|(name, _)| *name == key)
+                    .map(|(_, value)| value)
+            };
+            let average = |key| value(key).and_then(|v| v.parse().ok()).unwrap_or(0.0);
+            Some(Stall {
+                avg10: average("avg10"),
+                avg60: average("avg60"),
+                avg300: average("avg300"),
+                total: value("total")?.parse().ok()?,
+            })
+        };
+        Some(Pressure {
+            some: line("some ")?,
+            full: line("full ").unwrap_or_default(),
+        })
+    }
+
+    /// As `/stats/summary` has it: the kernel's own values.
+    pub fn json(&self) -> Value {
+        let one = |stall: Stall| json!({"total": stall.total, "avg10": stall.avg10, "avg60": stall.avg60, "avg300": stall.avg300});
+        json!({"some": one(self.some), "full": one(self.full)})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalls_are_read() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let text = "some avg10=1.50 avg60=0.00 avg300=0.00 total=2500\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
+        std::fs::write(file.path(), text).expect("written");
+        let pressure = Pressure::read(file.path()).expect("pressure");
+        assert_eq!((pressure.some.total, pressure.full.total), (2500, 7));
+        assert_eq!(pressure.json()["some"]["avg10"], 1.5);
+        assert_eq!(Pressure::read(Path::new("/nowhere")), None);
+    }
+}

@@ -1,0 +1,166 @@
+//! CPU time as it stood at a few moments that somebody asked: what is used now is what was added since one of them.
+//!
+//! Nothing is counted while nobody asks. Whoever asks after a pause waits for a short first measurement.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff;
+use parking_lot::Mutex;
+
+/// Over a shorter window the rates would jump; the baseline is the newest sample of at least this age.
+const PREFERRED_WINDOW: SignedDuration = SignedDuration::from_secs(10);
+/// What was long ago says nothing about now.
+const MAX_SAMPLE_AGE: SignedDuration = SignedDuration::from_secs(60);
+/// How long the first measurement takes; no rate is reported for a shorter window.
+pub(super) const MIN_WINDOW: Duration = Duration::from_secs(1);
+/// Samples that are kept.
+const SAMPLES_LIMIT: usize = 16;
+
+/// Nanoseconds of CPU time, by container id; the node's own by [`NODE`].
+pub type Counters = HashMap<String, u64>;
+/// The node as a whole among containers.
+pub const NODE: &str = "";
+/// The system container of all pods together.
+pub const PODS: &str = "pods";
+
+/// Counters at a moment.
+#[derive(Debug, Clone, Default)]
+pub struct Sample {
+    pub at: Timestamp,
+    pub counters: Counters,
+}
+
+/// What was used over a window, on average.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rate {
+    /// Billionths of a processor.
+    pub nanocores: u64,
+    pub window: SignedDuration,
+}
+
+/// The samples of the last minute.
+#[derive(Debug, Default)]
+pub struct Samples(Mutex<VecDeque<Sample>>);
+
+impl Samples {
+    /// What `now` is best measured from.
+    pub(crate) fn baseline(&self, now: Timestamp) -> Option<Sample> {
+        let samples = self.0.lock();
+        let age = |sample: &&Sample| now.duration_since(sample.at);
+        let mut usable = samples.iter().filter(|s| {
+            let shortest = SignedDuration::try_from(MIN_WINDOW).unwrap_or_default();
+            (shortest..=MAX_SAMPLE_AGE).contains(&age(s))
+        });
+        let preferred = usable.clone().rfind(|s| age(s) >= PREFERRED_WINDOW);
+        preferred.or_else(|| usable.next()).cloned()
+    }
+
+    /// Keeps a sample, but not many of one second.
+    pub(crate) fn keep(&self, sample: Sample) {
+        let mut samples = self.0.lock();
+        let is_new = samples
+            .back()
+            .is_none_or(|last| sample.at.duration_since(last.at) >= SignedDuration::from_secs(1));
+        samples.retain(|old| sample.at.duration_since(old.at) <= MAX_SAMPLE_AGE);
+        if is_new {
+            samples.push_back(sample);
+        }
+        if samples.len() > SAMPLES_LIMIT {
+            samples.pop_front();
+        }
+    }
+}
+
+impl Sample {
+    /// What a container used since `before`, or since it was created (nanoseconds since 1970) if that is later. None is known of
+    /// one that is younger than [`PREFERRED_WINDOW`] and has no sample.
+    pub fn rate(&self, before: &Sample, id: &str, created_at: i64) -> Option<Rate> {
+        let now = *self.counters.get(id)?;
+        let (since, then) = match before.counters.get(id) {
+            Some(then) => (before.at, *then),
+            None => {
+                let created = Timestamp::from_nanosecond(created_at.into()).ok()?;
+                let age = self.at.duration_since(created);
+                if !(PREFERRED_WINDOW..=MAX_SAMPLE_AGE).contains(&age) {
+                    return None;
+                }
+                (created, 0)
+            }
+        };
+        let window = self.at.duration_since(since);
+        let nanoseconds = u128::try_from(window.as_nanos()).ok().filter(|n| *n > 0)?;
+        let used = u128::from(now.checked_sub(then)?);
+        let nanocores = u64::try_from(used * 1_000_000_000 / nanoseconds).ok()?;
+        Some(Rate { nanocores, window })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp::from_second(1000 + seconds).expect("a time")
+    }
+
+    fn sample(seconds: i64, used: u64) -> Sample {
+        Sample {
+            at: at(seconds),
+            counters: [("c".to_owned(), used)].into(),
+        }
+    }
+
+    #[test]
+    fn the_newest_sample_that_is_old_enough_is_measured_from() {
+        for (kept, now, expect) in [
+            (&[][..], 0, None),
+            (&[0], 0, None),
+            (&[0], 1, Some(0)),
+            (&[0], 15, Some(0)),
+            (&[0], 61, None),
+            (&[0, 5, 10], 15, Some(5)),
+            (&[0, 15, 30], 45, Some(30)),
+            (&[0, 15, 30], 37, Some(15)),
+            (&[30, 33], 35, Some(30)),
+        ] {
+            let samples = Samples::default();
+            kept.iter().for_each(|s| samples.keep(sample(*s, 0)));
+            let found = samples.baseline(at(now)).map(|s| s.at);
+            assert_eq!(found, expect.map(at), "{kept:?} {now}");
+        }
+    }
+
+    #[test]
+    fn use_is_what_was_added_in_the_window() {
+        let created = |seconds: i64| i64::try_from(at(seconds).as_nanosecond()).expect("a time");
+        let now = sample(20, 3_000_000_000);
+        let rate = |before: Sample, created_at: i64| {
+            let rate = now.rate(&before, "c", created_at)?;
+            Some((rate.nanocores, rate.window.as_secs()))
+        };
+        let none = |seconds: i64| Sample {
+            counters: Counters::new(),
+            ..sample(seconds, 0)
+        };
+        assert_eq!(rate(sample(10, 1_000_000_000), 0), Some((200_000_000, 10)));
+        // One that is new since the sample is measured from its start, once it is old enough.
+        assert_eq!(rate(none(0), created(5)), Some((200_000_000, 15)));
+        assert_eq!(rate(none(0), created(15)), None);
+        assert_eq!(rate(none(0), created(-500)), None);
+        // A counter that went back is that of another.
+        assert_eq!(rate(sample(10, 4_000_000_000), 0), None);
+        assert_eq!(now.rate(&sample(0, 0), "other", 0), None);
+    }
+
+    #[test]
+    fn samples_do_not_pile_up() {
+        let samples = Samples::default();
+        for seconds in 0..100 {
+            samples.keep(sample(seconds, 0));
+            samples.keep(sample(seconds, 0));
+        }
+        assert_eq!(samples.0.lock().len(), SAMPLES_LIMIT);
+    }
+}

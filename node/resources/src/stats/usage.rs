@@ -1,0 +1,141 @@
+//! Resource usage of running pods: from their cgroups, or from the runtime where it keeps them elsewhere (virtual machines).
+
+use std::collections::HashMap;
+
+use jiff::Timestamp;
+use k8s_cri::v1 as cri;
+use k8s_openapi::jiff;
+
+use super::Provider;
+use super::group::{Group, Memory};
+use super::process::Process;
+use super::running::{Container, Pod, running};
+use super::samples::{Counters, MIN_WINDOW, NODE, PODS, Sample};
+use super::volumes::{Size, Volume, volumes};
+use crate::cgroups::Cgroup;
+use crate::host;
+
+/// The pods that run, and how to count what they use.
+pub struct Usage {
+    pub pods: Vec<Pod>,
+    pub node: Group,
+    pub all_pods: Group,
+    /// The system containers beside that of all pods, by their names.
+    pub system: Vec<(&'static str, Process)>,
+    /// What the runtime counts, by container; asked only where it is needed.
+    runtime: HashMap<String, cri::ContainerStats>,
+    /// By the pod's uid.
+    volumes: HashMap<String, Vec<Volume>>,
+}
+
+impl Usage {
+    /// Asks the runtime what runs, and with `disks` how much it has written.
+    pub async fn read(provider: &Provider, disks: bool) -> Result<Usage, tonic::Status> {
+        let pods = running(provider).await?;
+        let is_elsewhere = |pod: &Pod| {
+            let mut groups = pod.containers.iter().map(|c| pod.group.container(&c.id));
+            groups.any(|group| group.cpu_time().is_none())
+        };
+        let mut runtime = HashMap::new();
+        if disks || pods.iter().any(is_elsewhere) {
+            let all = provider.deps.cri.list_container_stats(&[]).await?;
+            let id = |stats: &cri::ContainerStats| stats.attributes.as_ref().map(|a| a.id.clone());
+            runtime = all.into_iter().filter_map(|s| Some((id(&s)?, s))).collect();
+        }
+        let cgroups = &provider.deps.cgroups;
+        let mut system = vec![("kubelet", Process::own())];
+        let listener = Process::listening_at(provider.deps.cri.socket()).await;
+        system.extend(listener.map(|process| ("runtime", process)));
+        let volumes = match disks {
+            true => volumes(provider).await,
+            false => HashMap::new(),
+        };
+        Ok(Usage {
+            volumes,
+            pods,
+            node: Group::new(cgroups, "/".into()),
+            all_pods: Group::new(cgroups, cgroups.path(&Cgroup::Pods)),
+            system,
+            runtime,
+        })
+    }
+
+    /// Nanoseconds since the container was created.
+    pub fn cpu_time(&self, pod: &Pod, container: &Container) -> Option<u64> {
+        let own = pod.group.container(&container.id).cpu_time();
+        own.or_else(|| {
+            let cpu = self.runtime.get(&container.id)?.cpu?;
+            Some(cpu.usage_core_nano_seconds?.value)
+        })
+    }
+
+    pub fn memory(&self, pod: &Pod, container: &Container) -> Option<Memory> {
+        let own = pod.group.container(&container.id).memory();
+        own.or_else(|| {
+            let memory = self.runtime.get(&container.id)?.memory?;
+            let value = |value: Option<cri::UInt64Value>| value.map_or(0, |v| v.value);
+            Some(Memory {
+                usage: value(memory.usage_bytes),
+                working_set: memory.working_set_bytes?.value,
+                rss: value(memory.rss_bytes),
+                page_faults: value(memory.page_faults),
+                major_page_faults: value(memory.major_page_faults),
+                ..Memory::default()
+            })
+        })
+    }
+
+    /// What the container has written over its image.
+    pub fn written(&self, container: &Container) -> Option<Size> {
+        let layer = self.runtime.get(&container.id)?.writable_layer.as_ref()?;
+        Some(Size {
+            bytes: layer.used_bytes?.value,
+            inodes: layer.inodes_used.map_or(0, |inodes| inodes.value),
+        })
+    }
+
+    pub fn volumes(&self, pod: &Pod) -> &[Volume] {
+        self.volumes.get(&pod.uid).map_or(&[], Vec::as_slice)
+    }
+
+    /// Nanoseconds since the machine started.
+    pub fn node_time(&self) -> u64 {
+        self.node.cpu_time().unwrap_or_else(host::busy_time)
+    }
+
+    /// CPU time now: of the node, of system containers by name, of each pod by its uid, of each container by its id.
+    fn sample(&self) -> Sample {
+        let mut counters = Counters::from([(NODE.to_owned(), self.node_time())]);
+        let system = self.system.iter().map(|(name, p)| (*name, p.cpu_time()));
+        for (name, time) in system.chain([(PODS, self.all_pods.cpu_time())]) {
+            counters.extend(time.map(|time| (name.to_owned(), time)));
+        }
+        for pod in &self.pods {
+            let own = pod.group.cpu_time().map(|time| (&pod.uid, time));
+            let containers = pod.containers.iter();
+            let times = containers.filter_map(|c| Some((&c.id, self.cpu_time(pod, c)?)));
+            counters.extend(
+                own.into_iter()
+                    .chain(times)
+                    .map(|(key, time)| (key.clone(), time)),
+            );
+        }
+        Sample {
+            at: Timestamp::now(),
+            counters,
+        }
+    }
+
+    /// CPU time now, and at an earlier moment to measure from.
+    pub async fn measured(&self, provider: &Provider) -> (Sample, Sample) {
+        let now = self.sample();
+        provider.samples.keep(now.clone());
+        if let Some(before) = provider.samples.baseline(now.at) {
+            return (now, before);
+        }
+        tokio::time::sleep(MIN_WINDOW).await;
+        let later = self.sample();
+        provider.samples.keep(later.clone());
+        (later, now)
+    }
+}

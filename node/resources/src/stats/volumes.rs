@@ -1,0 +1,255 @@
+//! Disk usage of pods' volumes and logs. Files are counted one by one, which takes long in large volumes: it goes on in the background, and
+//! what was found counts for a minute.
+
+use std::collections::{HashMap, HashSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use k8s_openapi::api::core::v1;
+use node_core::spec;
+use node_volumes::{Published, Usage};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::Provider;
+use crate::host::Filesystem;
+
+/// How long a size counts, as the kubelet's `volumeStatsAggPeriod`.
+const STATS_TTL: Duration = Duration::from_secs(60);
+/// When a size is forgotten for which nobody asks.
+const UNUSED_TTL: Duration = Duration::from_secs(600);
+/// When a directory is counted again whose count has not ended.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a request waits for sizes that are being counted.
+const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Files below a directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// On disk.
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl std::iter::Sum for Size {
+    fn sum<I: Iterator<Item = Size>>(all: I) -> Size {
+        all.fold(Size::default(), |sum, one| Size {
+            bytes: sum.bytes + one.bytes,
+            inodes: sum.inodes + one.inodes,
+        })
+    }
+}
+
+/// A volume stored on this node.
+#[derive(Debug, Clone)]
+pub struct Volume {
+    pub name: String,
+    /// The PersistentVolumeClaim behind it.
+    pub claim: Option<String>,
+    /// Whether it counts as the pod's ephemeral storage.
+    pub ephemeral: bool,
+    pub path: PathBuf,
+    pub disk: Option<Filesystem>,
+    /// None until it has been counted.
+    pub size: Option<Size>,
+    /// What is wrong with it, empty if nothing is; none if that is unknown.
+    pub condition_message: Option<String>,
+}
+
+/// When a directory was counted, and what came of it.
+type Measurement = (Instant, Option<Size>);
+
+/// Sizes by directory.
+#[derive(Debug, Clone, Default)]
+pub struct Sizes(Arc<Mutex<HashMap<PathBuf, Measurement>>>);
+
+/// The volumes of all pods, by the pods' uids.
+pub(super) async fn volumes(provider: &Provider) -> HashMap<String, Vec<Volume>> {
+    let pods = provider.pods.list();
+    let mut all: HashMap<String, Vec<Volume>> = pods
+        .iter()
+        .map(|pod| {
+            let uid = spec::uid(pod);
+            let directory = provider.deps.volumes.pod_dir(uid);
+            (uid.to_owned(), list(pod, &directory))
+        })
+        .collect();
+    let mut flat: Vec<&mut Volume> = all.values_mut().flatten().collect();
+    provider.sizes.fill(&mut flat).await;
+    let published = pods.iter().map(|pod| async {
+        let uid = spec::uid(pod);
+        (uid, provider.deps.volumes.published(uid).await)
+    });
+    for (uid, volumes) in join_all(published).await {
+        let of_pod = all.entry(uid.to_owned()).or_default();
+        of_pod.extend(volumes.into_iter().filter_map(by_driver));
+    }
+    all
+}
+
+/// A volume with usage reported by its driver.
+fn by_driver(published: Published) -> Option<Volume> {
+    let usage = published.usage;
+    if usage == Usage::default() {
+        return None;
+    }
+    let (bytes, inodes) = (
+        usage.bytes.unwrap_or_default(),
+        usage.inodes.unwrap_or_default(),
+    );
+    let amount = |value: i64| u64::try_from(value).unwrap_or(0);
+    Some(Volume {
+        name: published.volume,
+        claim: published.claim,
+        ephemeral: false,
+        path: PathBuf::new(),
+        disk: Some(Filesystem {
+            capacity: amount(bytes.total),
+            available: amount(bytes.available),
+            used: amount(bytes.used),
+            inodes: amount(inodes.total),
+            inodes_free: amount(inodes.available),
+        }),
+        size: Some(Size {
+            bytes: amount(bytes.used),
+            inodes: amount(inodes.used),
+        }),
+        condition_message: usage.condition_message,
+    })
+}
+
+/// The volumes in a pod's directory, without their sizes. Those of drivers are not counted file by file.
+pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
+    let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
+    let plugins = entries(&directory.join("volumes"));
+    let plugins = plugins.filter(|plugin| plugin.file_name() != "kubernetes.io~csi");
+    let paths = plugins.flat_map(|plugin| entries(&plugin.path()).map(|volume| volume.path()));
+    let volume = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?.to_owned();
+        let volume_spec = spec::volumes(pod).iter().find(|v| v.name == name)?;
+        let claim = volume_spec.persistent_volume_claim.as_ref();
+        let on_disk = volume_spec.empty_dir.as_ref();
+        let on_disk = on_disk.is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty());
+        Some(Volume {
+            claim: claim.map(|claim| claim.claim_name.clone()),
+            ephemeral: on_disk || volume_spec.config_map.is_some(),
+            disk: Filesystem::read(&path),
+            size: None,
+            condition_message: None,
+            name,
+            path,
+        })
+    };
+    let mut all: Vec<Volume> = paths.filter_map(volume).collect();
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+impl Sizes {
+    /// Fills in the sizes of these volumes, as far as they are known in time.
+    async fn fill(&self, volumes: &mut [&mut Volume]) {
+        let due = self.due(volumes.iter().map(|v| v.path.as_path()), Instant::now());
+        if !due.is_empty() {
+            let sizes = self.clone();
+            let (done, counted) = oneshot::channel();
+            let count = move || {
+                for path in due {
+                    let size = size_of(&path);
+                    sizes.0.lock().insert(path, (Instant::now(), Some(size)));
+                }
+                let _ = done.send(());
+            };
+            // It goes on when nobody waits any more. The runtime's own threads would keep an agent that stops waiting.
+            let _ = std::thread::Builder::new().spawn(count);
+            let _ = tokio::time::timeout(REQUEST_WAIT_TIMEOUT, counted).await;
+        }
+        let cache = self.0.lock();
+        for volume in volumes {
+            volume.size = cache.get(&volume.path).and_then(|(_, size)| *size);
+        }
+    }
+
+    /// Those to count now. They are marked, so that nobody else does; what nobody asks for is forgotten.
+    fn due<'a>(&self, paths: impl Iterator<Item = &'a Path>, now: Instant) -> Vec<PathBuf> {
+        let mut cache = self.0.lock();
+        cache.retain(|_, (at, _)| now.duration_since(*at) < UNUSED_TTL);
+        let is_due = |path: &&Path| {
+            let counted = cache.get(*path);
+            counted.is_none_or(|(at, _)| now.duration_since(*at) >= STATS_TTL)
+        };
+        let due: Vec<PathBuf> = paths.filter(is_due).map(Path::to_path_buf).collect();
+        for path in &due {
+            let last = cache.get(path).and_then(|(_, size)| *size);
+            cache.insert(path.clone(), (now + COUNT_TIMEOUT, last));
+        }
+        due
+    }
+}
+
+/// All files below a directory on its own filesystem, itself included. A file with several names counts once.
+pub fn size_of(directory: &Path) -> Size {
+    let Ok(top) = std::fs::symlink_metadata(directory) else {
+        return Size::default();
+    };
+    let mut size = Size {
+        bytes: top.blocks() * 512,
+        inodes: 1,
+    };
+    let (mut linked, mut open) = (HashSet::new(), vec![directory.to_owned()]);
+    while let Some(directory) = open.pop() {
+        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        for (path, about) in entries.filter_map(|e| Some((e.path(), e.metadata().ok()?))) {
+            if about.dev() != top.dev()
+                || about.nlink() > 1 && !about.is_dir() && !linked.insert(about.ino())
+            {
+                continue;
+            }
+            size.bytes += about.blocks() * 512;
+            size.inodes += 1;
+            if about.is_dir() {
+                open.push(path);
+            }
+        }
+    }
+    size
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn volumes_are_found_and_counted_once_a_minute() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory
+            .path()
+            .join("volumes/kubernetes.io~empty-dir/data");
+        std::fs::create_dir_all(data.join("below")).expect("directories");
+        std::fs::create_dir_all(directory.path().join("volumes/kubernetes.io~csi/unknown"))
+            .expect("directories");
+        std::fs::write(data.join("below/file"), vec![1; 100_000]).expect("a file");
+        std::fs::hard_link(data.join("below/file"), data.join("again")).expect("a link");
+        let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [{"name": "data", "emptyDir": {}}]}});
+        let pod = serde_json::from_value(pod).expect("a pod");
+        let mut found = list(&pod, directory.path());
+        let [volume] = &mut found[..] else {
+            panic!("one volume is known: {found:?}");
+        };
+        assert!(volume.ephemeral && volume.disk.is_some() && volume.claim.is_none());
+        let sizes = Sizes::default();
+        sizes.fill(&mut [&mut *volume]).await;
+        let size = volume.size.expect("counted");
+        assert_eq!(size.inodes, 3);
+        assert!((100_000..200_000).contains(&size.bytes), "{size:?}");
+        let due = |later| {
+            let at = Instant::now() + Duration::from_secs(later);
+            sizes.due([volume.path.as_path()].into_iter(), at).len()
+        };
+        assert_eq!([due(10), due(70), due(80)], [0, 1, 0]);
+    }
+}

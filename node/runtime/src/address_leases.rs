@@ -1,0 +1,203 @@
+//! Reconciles the IP leases and result files of the CNI plugins with the runtime's sandboxes.
+//!
+//! host-local leases a pod's address by a file that it never syncs, and frees it only when that very sandbox is stopped. A power cut
+//! or a full disk leaves leases that are empty or belong to no sandbox, until the node's range is used up.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use k8s_cri::v1::{PodSandbox, PodSandboxState};
+use rustix::fs::{FlockOperation, flock};
+
+use crate::cri::Cri;
+
+/// A difference is put right when two comparisons in a row have found it.
+const PERIOD: Duration = Duration::from_secs(4);
+/// host-local's directory for the pod network, below the agent's.
+const LEASES: &str = "cni/xebec";
+/// Where containerd caches the plugins' results, as `NETWORK-SANDBOX-DEVICE`.
+const RESULTS: &str = "/var/lib/cni/results";
+
+/// The sandbox's id for each leased address; empty if the file is.
+type Leases = BTreeMap<IpAddr, String>;
+/// Every sandbox by its id, with its addresses if it is ready.
+type Sandboxes = HashMap<String, Vec<IpAddr>>;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Repair {
+    Free { address: IpAddr, sandbox: String },
+    Lease { address: IpAddr, sandbox: String },
+}
+
+/// Never returns.
+pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
+    let dir = agent_dir.join(LEASES);
+    let (mut sandboxes, mut before) = (Sandboxes::new(), BTreeSet::new());
+    loop {
+        // In this order: a lease that was read belongs to a creation that is still under way, or to a sandbox that is listed.
+        let leases = read(&dir);
+        let is_settled = !cri.gate().is_creating_sandbox() && cri.gate().lists_are_complete();
+        if is_settled
+            && let Ok(now) = list_sandboxes_with_ips(&cri, &sandboxes).await
+            && cri.gate().lists_are_complete()
+        {
+            sandboxes = now;
+            let found = repairs(&leases, &sandboxes);
+            for repair in found.intersection(&before) {
+                match apply(&dir, repair) {
+                    Ok(()) => tracing::info!(?repair, "repaired a pod IP lease"),
+                    Err(error) => {
+                        tracing::warn!(%error, ?repair, "failed to repair a pod IP lease")
+                    }
+                }
+            }
+            before = found;
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
+    let mut found = BTreeSet::new();
+    let mut in_use = BTreeSet::new();
+    let held = sandboxes
+        .iter()
+        .flat_map(|(id, addresses)| addresses.iter().map(move |address| (id, *address)));
+    for (sandbox, address) in held {
+        in_use.insert(address);
+        if leases.get(&address) != Some(sandbox) {
+            let sandbox = sandbox.clone();
+            found.insert(Repair::Lease { address, sandbox });
+        }
+    }
+    for (&address, sandbox) in leases {
+        if !sandboxes.contains_key(sandbox) && !in_use.contains(&address) {
+            let sandbox = sandbox.clone();
+            found.insert(Repair::Free { address, sandbox });
+        }
+    }
+    found
+}
+
+/// The sandboxes as they are now. An address is asked for once.
+async fn list_sandboxes_with_ips(
+    cri: &Cri,
+    cached: &Sandboxes,
+) -> Result<Sandboxes, tonic::Status> {
+    let mut sandboxes = Sandboxes::new();
+    for sandbox in cri.list_sandboxes(&[]).await? {
+        let is_ready = sandbox.state() == PodSandboxState::SandboxReady;
+        let addresses = match cached.get(&sandbox.id) {
+            Some(addresses) if is_ready => addresses.clone(),
+            Some(_) => Vec::new(),
+            None if is_ready => {
+                let status = cri.sandbox_status(&sandbox.id).await?;
+                let network = status.and_then(|status| status.network).unwrap_or_default();
+                let further = network.additional_ips.into_iter().map(|further| further.ip);
+                [network.ip]
+                    .into_iter()
+                    .chain(further)
+                    .filter_map(|ip| ip.parse().ok())
+                    .collect()
+            }
+            None => {
+                remove_torn_results(&sandbox);
+                Vec::new()
+            }
+        };
+        sandboxes.insert(sandbox.id, addresses);
+    }
+    Ok(sandboxes)
+}
+
+/// containerd 1 cannot stop a sandbox whose cached result is incomplete, and needs none.
+fn remove_torn_results(sandbox: &PodSandbox) {
+    for (network, device) in [("xebec", "eth0"), ("cni-loopback", "lo")] {
+        let path = Path::new(RESULTS).join(format!("{network}-{}-{device}", sandbox.id));
+        let is_torn = |text: Vec<u8>| serde_json::from_slice::<serde_json::Value>(&text).is_err();
+        if std::fs::read(&path).is_ok_and(is_torn) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+fn read(dir: &Path) -> Leases {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let lease = |entry: std::fs::DirEntry| {
+        let address = entry.file_name().to_str()?.parse().ok()?;
+        Some((address, holder(&entry.path()).ok()?))
+    };
+    entries.filter_map(lease).collect()
+}
+
+/// A lease has the sandbox's id in its first line, and the device in the second.
+fn holder(lease: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(lease)?;
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(text.lines().next().unwrap_or_default().to_owned())
+}
+
+fn apply(dir: &Path, repair: &Repair) -> io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    // host-local's own lock. If it is taken, the next comparison tries again.
+    let lock = File::create(dir.join("lock"))?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
+    match repair {
+        Repair::Lease { address, sandbox } => {
+            std::fs::write(dir.join(address.to_string()), format!("{sandbox}\r\neth0"))
+        }
+        Repair::Free { address, sandbox } => {
+            let lease = dir.join(address.to_string());
+            match holder(&lease)? == *sandbox {
+                true => std::fs::remove_file(lease),
+                false => Ok(()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_end_up_as_the_sandboxes_have_them() {
+        let address = |last: u8| IpAddr::from([10, 42, 0, last]);
+        let dir = tempfile::tempdir().expect("a directory");
+        let sandboxes = Sandboxes::from([
+            ("runs".to_owned(), vec![address(2)]),
+            ("lost-its-lease".to_owned(), vec![address(3), address(9)]),
+            ("has-an-empty-lease".to_owned(), vec![address(4)]),
+            ("not-stopped-yet".to_owned(), Vec::new()),
+        ]);
+        for (name, text) in [
+            ("10.42.0.2", "runs\r\neth0"),
+            ("10.42.0.4", ""),
+            ("10.42.0.5", "not-stopped-yet\r\neth0"),
+            ("10.42.0.6", "gone\r\neth0"),
+            ("10.42.0.7", ""),
+            ("10.42.0.8", "\0\0\0"),
+            ("last_reserved_ip.0", "10.42.0.8"),
+        ] {
+            std::fs::write(dir.path().join(name), text).expect("written");
+        }
+        for repair in repairs(&read(dir.path()), &sandboxes) {
+            apply(dir.path(), &repair).expect("repaired");
+        }
+        let expected = [
+            (2, "runs"),
+            (3, "lost-its-lease"),
+            (4, "has-an-empty-lease"),
+            (5, "not-stopped-yet"),
+            (9, "lost-its-lease"),
+        ];
+        let expected = Leases::from(expected.map(|(last, id)| (address(last), id.to_owned())));
+        assert_eq!(read(dir.path()), expected);
+        assert_eq!(repairs(&expected, &sandboxes), BTreeSet::new());
+        assert!(dir.path().join("last_reserved_ip.0").exists());
+    }
+}

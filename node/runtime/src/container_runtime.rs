@@ -1,0 +1,178 @@
+//! The container runtime as the rest of the agent sees it: started or connected to, and asked what it is.
+//!
+//! Upstream: `pkg/kubelet/runtime.go`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use health::Health;
+use k8s_cri::v1::VersionResponse;
+use node_core::config::{AgentConfig, CgroupDriver, RuntimeConfig};
+use node_core::error::AgentError;
+use node_network::prepare_netns_dir;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::containerd::{Containerd, Handlers, Options, PROBE_PERIOD, PROBE_TIMEOUT};
+use crate::cri::{Cri, Hold};
+use crate::images::ImagesConfig;
+use crate::{address_leases, images};
+
+/// How often a runtime that has not responded yet is asked.
+const READY_PERIOD: Duration = Duration::from_millis(100);
+
+/// The container runtime: somebody else's, or our own.
+pub struct Runtime {
+    pub cri: Cri,
+    /// That of our own containerd; another runtime has to be asked.
+    pub cgroup_driver: Option<CgroupDriver>,
+    own: Option<(Arc<Containerd>, ImagesConfig)>,
+    health: Health,
+}
+
+impl Runtime {
+    /// Starts nothing yet.
+    pub fn new(
+        config: &AgentConfig,
+        own_driver: impl FnOnce() -> CgroupDriver,
+    ) -> Result<Runtime, AgentError> {
+        if let Some(endpoint) = &config.container_runtime_endpoint {
+            warn_of_unused_options(&config.runtime);
+            return Ok(Runtime {
+                cri: Cri::new(endpoint),
+                cgroup_driver: None,
+                own: None,
+                health: config.health.clone(),
+            });
+        }
+        let driver = own_driver();
+        let options = Options {
+            runtime: config.runtime.clone(),
+            systemd_cgroup: driver == CgroupDriver::Systemd,
+        };
+        Ok(Runtime {
+            cgroup_driver: Some(driver),
+            ..Runtime::own(&config.data_dir, config.backend, options, &config.health)?
+        })
+    }
+
+    /// A containerd that the agent runs itself, below `agent_dir`.
+    pub fn own(
+        agent_dir: &std::path::Path,
+        backend: node_network::Backend,
+        options: Options,
+        health: &Health,
+    ) -> Result<Runtime, AgentError> {
+        let containerd =
+            Containerd::new(agent_dir, options, health).map_err(|e| AgentError::Runtime {
+                endpoint: "containerd".into(),
+                source: e.into(),
+            })?;
+        let containerd = match backend {
+            node_network::Backend::None => containerd.with_cni_provider(),
+            _ => containerd,
+        };
+        let images = ImagesConfig {
+            agent_dir: agent_dir.to_owned(),
+            containerd: containerd.socket().to_owned(),
+            snapshotter: containerd.snapshotter().to_owned(),
+        };
+        let cri = containerd.cri().clone();
+        cri.gate().hold(Hold::Images);
+        Ok(Runtime {
+            cri,
+            cgroup_driver: None,
+            own: Some((Arc::new(containerd), images)),
+            health: health.clone(),
+        })
+    }
+
+    /// Those of our own containerd.
+    pub fn handlers(&self) -> Option<Handlers> {
+        self.own.as_ref().map(|(own, _)| own.handlers())
+    }
+
+    /// That of our own containerd.
+    pub fn snapshotter(&self) -> Option<&str> {
+        self.own.as_ref().map(|(own, _)| own.snapshotter())
+    }
+
+    /// Starts containerd and what looks after it. Containers keep running after `stop`.
+    pub fn spawn_tasks(&self, tasks: &TaskTracker, stop: &CancellationToken) {
+        if let Err(error) = prepare_netns_dir() {
+            tracing::warn!(%error, "pods may not end after `ip netns add`");
+        }
+        let Some((containerd, images)) = self.own.clone() else {
+            let fix = "start the runtime that --container-runtime-endpoint names";
+            let check = self.health.check("runtime", fix);
+            self.spawn(tasks, stop, "cri-probe", move |cri| {
+                probe(cri, check.clone())
+            });
+            return;
+        };
+        let has_own_leases = !containerd.has_cni_provider();
+        self.spawn(tasks, stop, "containerd-supervisor", move |_| {
+            let containerd = containerd.clone();
+            async move { containerd.run().await }
+        });
+        self.spawn(tasks, stop, "shim-sweep", crate::containerd::sweep_shims);
+        let agent_dir = images.agent_dir.clone();
+        if has_own_leases {
+            self.spawn(tasks, stop, "address-leases", move |cri| {
+                address_leases::reconcile(agent_dir.clone(), cri)
+            });
+        }
+        let fix = "check that the disk has free space, and that containerd's ctr is installed";
+        let check = self.health.check("runtime-images", fix);
+        self.spawn(tasks, stop, "image-import", move |cri| {
+            images::watch(images.clone(), cri, check.clone())
+        });
+    }
+
+    /// Runs a task until `stop`, and again should it end.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+        name: &'static str,
+        task: impl Fn(Cri) -> F + Send + 'static,
+    ) {
+        let check = self.health.check(name, "see the agent's log");
+        let cri = self.cri.clone();
+        tasks.spawn(check.keep_running(stop.clone(), move || task(cri.clone())));
+    }
+
+    /// Waits until the runtime responds, however long that takes. The check `runtime` says why it does not.
+    pub async fn ready(&self) -> VersionResponse {
+        loop {
+            if let Ok(version) = self.cri.version().await {
+                return version;
+            }
+            tokio::time::sleep(READY_PERIOD).await;
+        }
+    }
+}
+
+fn warn_of_unused_options(options: &RuntimeConfig) {
+    let flags = [
+        ("--private-registry", options.private_registry.is_some()),
+        ("--snapshotter", options.snapshotter.is_some()),
+        ("--selinux", options.selinux.is_some()),
+        ("--default-runtime", options.default_runtime.is_some()),
+    ];
+    for (flag, _) in flags.iter().filter(|(_, is_given)| *is_given) {
+        tracing::warn!("{flag} has no effect with --container-runtime-endpoint");
+    }
+}
+
+/// Probes a runtime that the agent cannot restart.
+async fn probe(cri: Cri, check: health::Check) {
+    let probe = || {
+        let cri = cri.clone();
+        async move {
+            let response = cri.version().await.map(drop);
+            response.map_err(|e| format!("the runtime does not respond: {}", e.message()))
+        }
+    };
+    check.probe(PROBE_PERIOD, PROBE_TIMEOUT, probe).await;
+}

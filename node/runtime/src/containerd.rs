@@ -1,0 +1,210 @@
+//! A containerd of our own: configured, started, watched and restarted under `DATA_DIR/agent`.
+//!
+//! It is here so that `xebec server` needs nothing set up beforehand but the installed packages. containerd and its
+//! shims outlive this process on purpose: a new start attaches to a living containerd, and containers keep running.
+//! It must not know pods or the Kubernetes API.
+
+mod api;
+mod config;
+mod ctr;
+mod default_socket;
+mod desired;
+mod drop_ins;
+mod fingerprint;
+mod handlers;
+mod leaked_shims;
+mod log_file;
+mod process;
+#[cfg(test)]
+mod real_tests;
+mod recovery;
+mod registries;
+mod reserve;
+mod snapshotter;
+mod state_dir;
+mod supervisor;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+
+pub use api::{Api, Snapshot};
+pub use config::{Options, PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir};
+pub use ctr::client_environment;
+pub use ctr::ctr;
+use health::{Check, Health};
+pub(crate) use leaked_shims::sweep_shims;
+use parking_lot::Mutex;
+pub use recovery::remove_container;
+pub use snapshotter::has_overlayfs;
+pub use state_dir::remove_state;
+pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
+use tokio::sync::watch;
+
+use crate::cri::{Cri, Hold};
+
+/// The name of the pause image that travels inside the binary. The tag changes whenever its bytes do.
+pub const PAUSE_IMAGE: &str = "localhost/xebec/pause:1";
+/// The containerd namespace that CRI looks at.
+pub const NAMESPACE: &str = "k8s.io";
+
+/// The names of the handlers that containerd runs with; none before it has responded.
+pub type Handlers = watch::Receiver<Option<BTreeSet<String>>>;
+
+/// Why containerd could not be started or kept running.
+#[derive(Debug, thiserror::Error)]
+pub enum ContainerdError {
+    #[error("{program} is not installed")]
+    NotInstalled {
+        program: &'static str,
+        /// The Debian and Ubuntu package that has it.
+        package: &'static str,
+    },
+    /// A Unix socket path is limited by the kernel to 107 bytes.
+    #[error(
+        "data directory path is too long for containerd's sockets: {path} has {length} bytes, at most {limit} are possible"
+    )]
+    PathTooLong {
+        path: String,
+        length: usize,
+        limit: usize,
+    },
+    #[error("{action} {path}: {source}")]
+    File {
+        /// What was tried, as a verb.
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
+    /// With the fatal error from its log, if it wrote one.
+    #[error("containerd exited{}", .0.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
+    Exited(Option<String>),
+    #[error("containerd is outdated, and is not restarted while its disk is full")]
+    NoRoomToRestart,
+    #[error("--default-runtime: there is no handler {name}; this node has {handlers}")]
+    UnknownDefaultRuntime { name: String, handlers: String },
+    /// The text is `ctr`'s own.
+    #[error("{0}")]
+    Ctr(String),
+}
+
+impl ContainerdError {
+    fn file(
+        action: &'static str,
+        path: &Path,
+    ) -> impl FnOnce(std::io::Error) -> ContainerdError + use<> {
+        let path = path.to_owned();
+        move |source| ContainerdError::File {
+            action,
+            path,
+            source,
+        }
+    }
+
+    /// What an operator can do when containerd does not start with this error.
+    fn fix(&self, log: &Path) -> String {
+        match self {
+            ContainerdError::NotInstalled { package, .. } => {
+                format!("install the package {package}")
+            }
+            ContainerdError::UnknownDefaultRuntime { .. } => {
+                "install that runtime, or name another".into()
+            }
+            _ => format!(
+                "the agent starts it again; if this lasts, check that the disk has free space, and read {}",
+                log.display()
+            ),
+        }
+    }
+}
+
+/// Only root can read the file. A missing one counts as empty.
+fn write_if_changed(path: &Path, text: &str) -> std::io::Result<()> {
+    if std::fs::read(path).unwrap_or_default() != text.as_bytes() {
+        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
+        atomic_file::write_private(path, text)?;
+    }
+    Ok(())
+}
+
+/// The agent's containerd, which [`Containerd::run`] keeps running.
+pub struct Containerd {
+    paths: config::Paths,
+    options: Options,
+    snapshotter: String,
+    search: Mutex<drop_ins::Search>,
+    /// Whether the current process has.
+    has_responded: AtomicBool,
+    handlers: watch::Sender<Option<BTreeSet<String>>>,
+    cri: Cri,
+    reserve: reserve::Reserve,
+    /// Whether it responds.
+    check: Check,
+    /// Whether it has loaded its containers.
+    load_check: Check,
+    /// Whether it can be replaced when it is outdated.
+    update_check: Check,
+    /// Whether all drop-in files and options take effect.
+    config_check: Check,
+    registries_check: Check,
+}
+
+impl Containerd {
+    /// The same with the CNI configuration and plugins of another provider.
+    pub(crate) fn with_cni_provider(mut self) -> Containerd {
+        self.paths.cni_conf_dir = PROVIDER_CONF_DIR.into();
+        self.paths.cni_bin_dir = Some(PROVIDER_BIN_DIR.into());
+        self
+    }
+
+    /// Starts nothing. `agent_dir` is `DATA_DIR/agent`, and exists.
+    pub fn new(
+        agent_dir: &Path,
+        options: Options,
+        health: &Health,
+    ) -> Result<Containerd, ContainerdError> {
+        let paths = config::Paths::new(agent_dir)?;
+        let cri = Cri::new(&paths.socket.to_string_lossy());
+        cri.gate().hold(Hold::Containers);
+        Ok(Containerd {
+            cri,
+            snapshotter: snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref()),
+            options,
+            search: Mutex::default(),
+            has_responded: AtomicBool::new(false),
+            handlers: watch::Sender::new(None),
+            reserve: reserve::Reserve(paths.root.with_file_name("reserve")),
+            paths,
+            check: health.check("runtime", "see containerd's log"),
+            load_check: health.check("runtime-containers", "free some space on that disk"),
+            config_check: health.check("containerd-config", "correct it; containerd runs without it meanwhile"),
+            registries_check: health.check("registries", "correct the file; it is read again within 10 s"),
+            update_check: health.check(
+                "containerd-update",
+                "install containerd's package again, or free some space; the former containerd keeps running",
+            ),
+        })
+    }
+
+    pub(crate) fn has_cni_provider(&self) -> bool {
+        self.paths.cni_bin_dir.is_some()
+    }
+
+    pub fn snapshotter(&self) -> &str {
+        &self.snapshotter
+    }
+
+    pub fn handlers(&self) -> Handlers {
+        self.handlers.subscribe()
+    }
+
+    pub fn cri(&self) -> &Cri {
+        &self.cri
+    }
+
+    /// The socket's path, as `ctr --address` wants it.
+    pub fn socket(&self) -> &Path {
+        &self.paths.socket
+    }
+}

@@ -1,0 +1,193 @@
+//! containerd's own gRPC API, for what CRI does not show. The messages have only the fields that are read here.
+
+use std::collections::{HashMap, HashSet};
+
+use futures::TryStreamExt;
+use prost::Message;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
+
+use crate::containerd::NAMESPACE;
+use crate::cri::{Cri, REQUEST_TIMEOUT};
+
+/// containerd's own limit.
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
+const SNAPSHOT_COMMITTED: i32 = 3;
+const TASK_STOPPED: i32 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct Time {
+    #[prost(int64, tag = "1")]
+    pub seconds: i64,
+    #[prost(int32, tag = "2")]
+    pub(crate) nanos: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Snapshot {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, tag = "2")]
+    pub parent: String,
+    #[prost(int32, tag = "3")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "4")]
+    pub created_at: Option<Time>,
+}
+
+impl Snapshot {
+    /// Whether it is an unpacked layer of an image, and not a container's own files or a view.
+    pub(crate) fn is_layer(&self) -> bool {
+        self.kind == SNAPSHOT_COMMITTED
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Image {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, optional, tag = "3")]
+    pub target: Option<Descriptor>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Descriptor {
+    #[prost(string, tag = "2")]
+    pub digest: String,
+}
+
+/// A container, or a sandbox.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Container {
+    #[prost(string, tag = "1")]
+    pub(super) id: String,
+    #[prost(map = "string, string", tag = "2")]
+    pub(super) labels: HashMap<String, String>,
+    #[prost(message, optional, tag = "8")]
+    pub(super) created_at: Option<Time>,
+    #[prost(map = "string, message", tag = "10")]
+    pub(super) extensions: HashMap<String, Any>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Any {
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) value: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Task {
+    #[prost(string, tag = "2")]
+    id: String,
+    #[prost(int32, tag = "4")]
+    status: i32,
+}
+
+/// A blob that is being written.
+#[derive(Clone, PartialEq, Message)]
+struct Ingest {
+    #[prost(string, tag = "3")]
+    reference: String,
+}
+
+/// Every list has its items in field 1.
+#[derive(Clone, PartialEq, Message)]
+struct List {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    items: Vec<Vec<u8>>,
+}
+
+/// Every request here is at most two strings.
+#[derive(Clone, PartialEq, Message)]
+struct Arguments {
+    #[prost(string, tag = "1")]
+    first: String,
+    #[prost(string, tag = "2")]
+    second: String,
+}
+
+/// A client in CRI's namespace.
+#[derive(Clone)]
+pub struct Api(Channel);
+
+impl Api {
+    pub fn new(cri: &Cri) -> Api {
+        Api(cri.channel())
+    }
+
+    pub(super) async fn containers(&self) -> Result<Vec<Container>, Status> {
+        self.call("containers.v1.Containers/ListStream", "", "")
+            .await
+    }
+
+    /// The ids of containers and sandboxes whose processes have not exited.
+    pub(crate) async fn live_tasks(&self) -> Result<HashSet<String>, Status> {
+        let tasks: Vec<Task> = self.call("tasks.v1.Tasks/List", "", "").await?;
+        let live = tasks.into_iter().filter(|task| task.status != TASK_STOPPED);
+        Ok(live.map(|task| task.id).collect())
+    }
+
+    pub async fn images(&self) -> Result<Vec<Image>, Status> {
+        self.call("images.v1.Images/List", "", "").await
+    }
+
+    pub async fn snapshots(&self, snapshotter: &str) -> Result<Vec<Snapshot>, Status> {
+        self.call("snapshots.v1.Snapshots/List", snapshotter, "")
+            .await
+    }
+
+    pub(crate) async fn remove_snapshot(&self, snapshotter: &str, key: &str) -> Result<(), Status> {
+        self.remove("snapshots.v1.Snapshots/Remove", snapshotter, key)
+            .await
+    }
+
+    /// Drops the partly written blobs whose references begin with `prefix`. The next pull or import would go on from their bytes.
+    pub(crate) async fn abort_ingests(&self, prefix: &str) -> Result<(), Status> {
+        let all: Vec<Ingest> = self.call("content.v1.Content/ListStatuses", "", "").await?;
+        for ingest in all.iter().filter(|i| i.reference.starts_with(prefix)) {
+            self.remove("content.v1.Content/Abort", &ingest.reference, "")
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, method: &str, first: &str, second: &str) -> Result<(), Status> {
+        match self.call::<()>(method, first, second).await {
+            Err(status) if status.code() != Code::NotFound => Err(status),
+            _ => Ok(()),
+        }
+    }
+
+    /// The items of all responses. On the wire a unary call is a stream of one message.
+    async fn call<T: Message + Default>(
+        &self,
+        method: &str,
+        first: &str,
+        second: &str,
+    ) -> Result<Vec<T>, Status> {
+        let path = PathAndQuery::try_from(format!("/containerd.services.{method}"));
+        let path = path.map_err(|e| Status::internal(e.to_string()))?;
+        let mut request = Request::new(Arguments {
+            first: first.into(),
+            second: second.into(),
+        });
+        request.set_timeout(REQUEST_TIMEOUT);
+        let namespace = MetadataValue::from_static(NAMESPACE);
+        let metadata = request.metadata_mut();
+        metadata.insert("containerd-namespace", namespace);
+        let mut client = Grpc::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let ready = client.ready().await;
+        ready.map_err(|e| Status::unavailable(e.to_string()))?;
+        let codec = ProstCodec::<Arguments, List>::default();
+        let stream = client.server_streaming(request, path, codec).await?;
+        let lists: Vec<List> = stream.into_inner().try_collect().await?;
+        let items = lists.iter().flat_map(|list| &list.items);
+        items
+            .map(|item| T::decode(item.as_slice()).map_err(|e| Status::internal(e.to_string())))
+            .collect()
+    }
+}

@@ -1,0 +1,69 @@
+//! Runs `ctr`, containerd's own client, for work that takes many calls of its API: imports, unpacking, removing a task.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Stdio;
+
+use node_io::truncate;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+use super::config::{SOCKET, installed};
+use super::{ContainerdError, snapshotter};
+use crate::containerd::NAMESPACE;
+
+/// How much of `ctr`'s error output is passed on.
+const MAX_REASON_BYTES: usize = 500;
+
+/// The variables with which `ctr` and `crictl` use the containerd of an agent. None if it has no socket.
+pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsString)>> {
+    let folder = agent_dir.join("containerd").canonicalize().ok()?;
+    let socket = Some(folder.join(SOCKET)).filter(|socket| socket.exists())?;
+    let endpoint = OsString::from_iter(["unix://".as_ref(), socket.as_os_str()]);
+    let mut variables = vec![
+        ("CONTAINERD_ADDRESS", socket.into()),
+        ("CONTAINERD_NAMESPACE", NAMESPACE.into()),
+        ("CONTAINER_RUNTIME_ENDPOINT", endpoint.clone()),
+        ("IMAGE_SERVICE_ENDPOINT", endpoint),
+    ];
+    let snapshotter = snapshotter::recorded(&folder.join("root"));
+    variables.extend(snapshotter.map(|name| ("CONTAINERD_SNAPSHOTTER", name.into())));
+    Some(variables)
+}
+
+/// What `ctr` printed. It is killed when the future is dropped.
+pub async fn ctr(
+    socket: &Path,
+    arguments: &[&str],
+    stdin: &[u8],
+) -> Result<String, ContainerdError> {
+    let program = installed("ctr", "containerd")?;
+    let cannot_run = || ContainerdError::file("cannot run", &program);
+    let mut child = Command::new(&program)
+        .arg("--address")
+        .arg(socket)
+        .args(["--namespace", NAMESPACE])
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(cannot_run())?;
+    if let Some(mut input) = child.stdin.take() {
+        // When ctr exits early, its own error says more than a broken pipe.
+        let _ = input.write_all(stdin).await;
+    }
+    let output = child.wait_with_output().await.map_err(cannot_run())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    // Newer versions begin with deprecation warnings.
+    let lines = errors.lines().filter(|line| !line.contains("DEPRECATION"));
+    let mut reason = lines.collect::<Vec<_>>().join("; ");
+    if reason.len() > MAX_REASON_BYTES {
+        truncate(&mut reason, MAX_REASON_BYTES);
+    }
+    Err(ContainerdError::Ctr(reason))
+}

@@ -1,0 +1,305 @@
+//! The operator's drop-in files, merged into containerd's configuration key by key (ADR 0077).
+//!
+//! containerd's own `imports` replace a plugin's whole section before version 2, and one wrong file keeps it from starting.
+
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::config::{CRI_PLUGIN, IMAGES_PLUGIN, table_at};
+use super::handlers;
+use super::handlers::SYSTEMD_CGROUP;
+
+/// Where version 3 of the format has the CRI settings that are not about images.
+const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
+/// The keys of version 3's images plugin that version 2 has in the CRI plugin, and the table that they are in there.
+const IMAGE_KEYS: [(&str, &[&str]); 9] = [
+    ("snapshotter", &["containerd"]),
+    ("disable_snapshot_annotations", &["containerd"]),
+    ("discard_unpacked_layers", &["containerd"]),
+    ("registry", &[]),
+    ("image_decryption", &[]),
+    ("max_concurrent_downloads", &[]),
+    ("image_pull_progress_timeout", &[]),
+    ("image_pull_with_sync_fs", &[]),
+    ("stats_collect_period", &[]),
+];
+/// What the agent relies on, and the way to change it.
+const RESERVED: [(&[&str], &str); 7] = [
+    (&["root"], "use --data-dir"),
+    (&["state"], "remove it"),
+    (&["grpc", "address"], "use --data-dir"),
+    (&["required_plugins"], "remove it"),
+    (&["imports"], "put those files into this folder"),
+    (
+        &["plugins", CRI_PLUGIN, "containerd", "snapshotter"],
+        "use --snapshotter",
+    ),
+    (
+        &["plugins", CRI_PLUGIN, "cni", "conf_dir"],
+        "use --network-backend=none",
+    ),
+];
+
+/// Why a drop-in file is left out. It never quotes the file, which may hold passwords.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DropInError {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error("line {line}: {message}")]
+    Syntax { line: usize, message: String },
+    #[error("version must be 2 or 3")]
+    Version,
+    #[error("plugins.{0}: write the plugin's full name, such as \"{CRI_PLUGIN}\"")]
+    ShortPluginName(String),
+    #[error("{0} must be a table")]
+    NoTable(String),
+    #[error("{key} is set by Xebec: {fix}")]
+    Reserved { key: String, fix: &'static str },
+    #[error("containerd does not start with it: {0}")]
+    Rejected(String),
+}
+
+/// A file with its text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct DropIn {
+    pub(super) path: PathBuf,
+    text: String,
+}
+
+impl DropIn {
+    pub(super) fn read(path: &Path) -> Result<DropIn, DropInError> {
+        Ok(DropIn {
+            text: text_file::read(path)?,
+            path: path.to_owned(),
+        })
+    }
+
+    /// `config` with this file's keys.
+    pub(super) fn apply(&self, config: &Table, systemd_cgroup: bool) -> Result<Table, DropInError> {
+        let mut merged = config.clone();
+        merge(&mut merged, self.parse()?, "")?;
+        let is_changed = |(key, _): &&(&[&str], &str)| get(&merged, key) != get(config, key);
+        if let Some((key, fix)) = RESERVED.iter().find(is_changed) {
+            let key = key.join(".");
+            return Err(DropInError::Reserved { key, fix });
+        }
+        match handlers::set_cgroup_driver(&mut merged, systemd_cgroup) {
+            true => Ok(merged),
+            false => Err(DropInError::Reserved {
+                key: SYSTEMD_CGROUP.into(),
+                fix: "use --kubelet-arg=cgroup-driver",
+            }),
+        }
+    }
+
+    /// In the names of version 2.
+    fn parse(&self) -> Result<Table, DropInError> {
+        let mut table: Table = self.text.parse().map_err(|error: toml::de::Error| {
+            let before = self.text.bytes().take(error.span().map_or(0, |s| s.start));
+            DropInError::Syntax {
+                line: before.filter(|byte| *byte == b'\n').count() + 1,
+                message: error.message().into(),
+            }
+        })?;
+        if !matches!(table.remove("version"), None | Some(Value::Integer(2 | 3))) {
+            return Err(DropInError::Version);
+        }
+        if let Some(Value::Table(plugins)) = table.get_mut("plugins") {
+            if let Some(short) = plugins.keys().find(|name| name.split('.').count() < 4) {
+                return Err(DropInError::ShortPluginName(short.clone()));
+            }
+            translate_version_3(plugins)?;
+        }
+        Ok(table)
+    }
+}
+
+/// The `*.toml` files of a folder, in the order of their names.
+pub(super) fn list(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_one = |name: &str| !name.starts_with('.') && name.ends_with(".toml");
+    let entries = entries.filter(|entry| is_one(&entry.file_name().to_string_lossy()));
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
+
+/// Keys that only version 3 has stay where they are, and containerd 2 finds them there.
+fn translate_version_3(plugins: &mut Table) -> Result<(), DropInError> {
+    let mut cri = match plugins.remove(RUNTIME_PLUGIN) {
+        None => Table::new(),
+        Some(Value::Table(runtime)) => runtime,
+        Some(_) => return Err(DropInError::NoTable(RUNTIME_PLUGIN.into())),
+    };
+    if let Some(Value::Table(images)) = plugins.get_mut(IMAGES_PLUGIN) {
+        for (key, place) in IMAGE_KEYS {
+            if let Some(value) = images.remove(key) {
+                table_at(&mut cri, place).insert(key.into(), value);
+            }
+        }
+        if let Some(image) = get(images, &["pinned_images", "sandbox"]) {
+            cri.insert("sandbox_image".into(), image.clone());
+        }
+    }
+    let moved = Table::from_iter([(CRI_PLUGIN.into(), cri.into())]);
+    merge(plugins, moved, "plugins.")
+}
+
+fn get<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
+    let (first, rest) = path.split_first()?;
+    rest.iter()
+        .try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
+
+/// Tables are merged; any other value, also a list, replaces the former one.
+fn merge(into: &mut Table, from: Table, prefix: &str) -> Result<(), DropInError> {
+    for (key, value) in from {
+        match (into.get_mut(&key), value) {
+            (Some(Value::Table(into)), Value::Table(from)) => {
+                merge(into, from, &format!("{prefix}{key}."))?;
+            }
+            (Some(Value::Table(_)), _) => {
+                return Err(DropInError::NoTable(format!("{prefix}{key}")));
+            }
+            (_, value) => {
+                into.insert(key, value);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Finds the file with which containerd does not start: it is started with one file less each time, until it responds.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// Left out for now, the last file first, each with the error of the last start that had it.
+    suspects: Vec<(DropIn, String)>,
+    /// Found once. They get another chance, since containerd may have failed for a passing reason.
+    warned: Vec<DropIn>,
+    /// Left out until their text changes.
+    rejected: Vec<(DropIn, String)>,
+}
+
+impl Search {
+    /// containerd exited before it responded, with `last` as the last of its files.
+    pub(super) fn failed(&mut self, last: Option<&DropIn>, error: String) {
+        match last {
+            Some(last) => self.suspects.push((last.clone(), error)),
+            // It fails without any, so they are not the cause.
+            None => self.suspects.clear(),
+        }
+    }
+
+    /// containerd responds: the file that was left out last is the cause, and the others get another chance.
+    pub(super) fn started(&mut self) {
+        match self.suspects.pop() {
+            None => self.warned.clear(),
+            Some((file, _)) if !self.warned.contains(&file) => self.warned.push(file),
+            Some(found) => {
+                self.rejected.retain(|(file, _)| file.path != found.0.path);
+                self.rejected.push(found);
+            }
+        }
+        self.suspects.clear();
+    }
+
+    pub(super) fn admit(&self, file: DropIn) -> Result<DropIn, DropInError> {
+        let mut left_out = self.rejected.iter().chain(&self.suspects);
+        match left_out.find(|(known, _)| *known == file) {
+            Some((_, error)) => Err(DropInError::Rejected(error.clone())),
+            None => Ok(file),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::config::tests::facts;
+    use super::super::config::{Options, Paths, base};
+    use super::*;
+
+    fn file(path: &str, text: &str) -> DropIn {
+        DropIn {
+            path: path.into(),
+            text: text.into(),
+        }
+    }
+
+    fn apply(text: &str) -> Result<Table, DropInError> {
+        let paths = Paths::new(Path::new("/data/agent")).expect("a short path");
+        let config = base(&paths, &facts(), &Options::default(), "overlayfs");
+        file("a.toml", text).apply(&config, true)
+    }
+
+    #[test]
+    fn both_versions_add_to_a_section() {
+        let second = r#"
+            [plugins."io.containerd.grpc.v1.cri"]
+            max_concurrent_downloads = 9
+            sandbox_image = "pause"
+            containerd.discard_unpacked_layers = true
+            containerd.runtimes.youki.runtime_type = "io.containerd.runc.v2""#;
+        let third = r#"version = 3
+            [plugins."io.containerd.cri.v1.images"]
+            max_concurrent_downloads = 9
+            discard_unpacked_layers = true
+            pinned_images.sandbox = "pause"
+            [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.youki]
+            runtime_type = "io.containerd.runc.v2""#;
+        let [second, mut third] = [second, third].map(|text| apply(text).expect("it is valid"));
+        let cri = &second["plugins"][CRI_PLUGIN];
+        assert_eq!(*cri, third["plugins"][CRI_PLUGIN]);
+        assert_eq!(third["version"], 2.into());
+        assert_eq!(cri["max_concurrent_downloads"], 9.into());
+        assert_eq!(cri["enable_cdi"], true.into());
+        let options = &cri["containerd"]["runtimes"]["youki"]["options"];
+        assert_eq!(options[SYSTEMD_CGROUP], true.into());
+        assert!(handlers::names(&mut third).iter().eq(["runc", "youki"]));
+    }
+
+    #[test]
+    fn a_wrong_file_says_why_without_its_values() {
+        let cri = format!("[plugins.\"{CRI_PLUGIN}\".containerd]\n");
+        let cgroupfs = format!("{cri}runtimes.runc.options.SystemdCgroup = false");
+        for (text, expected) in [
+            ("a = 1\npassword = \"secret", "line 2: "),
+            ("version = 1", "version must be 2 or 3"),
+            ("[plugins.cri]", "plugins.cri: write the plugin's full name"),
+            ("root = \"/secret\"", "root is set by Xebec: use --data-dir"),
+            ("imports = []", "imports is set by Xebec"),
+            ("plugins = 1", "plugins must be a table"),
+            (&format!("{cri}snapshotter = \"zfs\""), "use --snapshotter"),
+            (&cgroupfs, "SystemdCgroup is set by Xebec"),
+        ] {
+            let error = apply(text).expect_err(text).to_string();
+            assert!(error.contains(expected), "{error}");
+            assert!(!error.contains("secret"), "{error}");
+        }
+        apply(&format!("{cri}snapshotter = \"overlayfs\"")).expect("it changes nothing");
+    }
+
+    #[test]
+    fn the_search_leaves_out_exactly_the_broken_files() {
+        let files = ["a", "b", "c"].map(|name| file(name, ""));
+        let admitted = |search: &Search| -> Vec<DropIn> {
+            let all = files.iter().cloned();
+            all.filter_map(|file| search.admit(file).ok()).collect()
+        };
+        let all = ["", "a", "b", "c", "ab", "ac", "bc", "abc"];
+        for (broken, other_failures) in all.iter().flat_map(|b| (0..6).map(move |n| (b, n))) {
+            let is_broken = |file: &DropIn| broken.contains(&*file.path.to_string_lossy());
+            let mut search = Search::default();
+            for start in 0..40 {
+                let used = admitted(&search);
+                match start < other_failures || used.iter().any(is_broken) {
+                    true => search.failed(used.last(), "no".into()),
+                    false => search.started(),
+                }
+            }
+            let good: Vec<_> = files.iter().filter(|f| !is_broken(f)).cloned().collect();
+            assert_eq!(admitted(&search), good, "{broken}");
+            search.admit(file("a", "corrected")).expect("another text");
+        }
+    }
+}

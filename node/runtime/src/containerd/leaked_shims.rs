@@ -1,0 +1,165 @@
+//! Ends the shims of the agent's containerd that serve no container. A `RunPodSandbox` that is cancelled leaves one: when the agent
+//! is stopped during the call, and up to 0.3.0 whenever a starting pod was deleted.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::mount::{MntFlags, umount2};
+use node_core::removal::remove_tree;
+use node_io::{Process, processes, same_file};
+use rustix::process::{Pid, Signal};
+use sha2::{Digest, Sha256};
+use tonic::Status;
+
+use super::Api;
+use super::state_dir::RUNC_STATE;
+use crate::containerd::NAMESPACE;
+use crate::cri::Cri;
+
+const PERIOD: Duration = Duration::from_secs(300);
+/// A shim must be without a container twice, this far apart: one that is exiting is not leaked.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(15);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each shim listens there, under a hash of its arguments.
+const SHIM_SOCKETS: &str = "/run/containerd/s";
+
+#[derive(Debug, PartialEq, Eq)]
+struct Shim {
+    pid: Pid,
+    /// The id of its sandbox.
+    id: String,
+    /// The socket of its containerd.
+    address: String,
+}
+
+/// Never returns.
+pub(crate) async fn sweep_shims(cri: Cri) {
+    let mut suspects = Vec::new();
+    loop {
+        tokio::time::sleep(CONFIRMATION_DELAY).await;
+        let Ok(unused) = unused_shims(&cri).await else {
+            continue;
+        };
+        for shim in unused.iter().filter(|shim| suspects.contains(*shim)) {
+            tracing::info!(
+                id = shim.id,
+                "ending a containerd shim that has no container"
+            );
+            end(shim).await;
+        }
+        suspects = unused;
+        if suspects.is_empty() {
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+}
+
+/// Processes are listed first: containerd records a container before it starts the shim.
+async fn unused_shims(cri: &Cri) -> Result<Vec<Shim>, Status> {
+    let socket = cri.socket().to_owned();
+    let listed = tokio::task::spawn_blocking(move || shims_of(&socket)).await;
+    let mut shims = listed.unwrap_or_default();
+    let containers = Api::new(cri).containers().await?;
+    let mut used: HashSet<String> = containers.into_iter().map(|c| c.id).collect();
+    used.extend(cri.list_sandboxes(&[]).await?.into_iter().map(|s| s.id));
+    let containers = cri.list_containers(&[]).await?;
+    used.extend(containers.into_iter().map(|c| c.pod_sandbox_id));
+    shims.retain(|shim| !used.contains(&shim.id));
+    Ok(shims)
+}
+
+fn shims_of(socket: &Path) -> Vec<Shim> {
+    let own = |(pid, directory): (Pid, PathBuf)| {
+        let shim = Shim::of(pid)?;
+        // In a container the same path is another file, and a process may give itself any name.
+        let address = directory
+            .join("root")
+            .join(shim.address.trim_start_matches('/'));
+        let is_beside_us = same_file(&directory.join("ns/pid"), Path::new("/proc/self/ns/pid"));
+        (is_beside_us && same_file(&address, socket)).then_some(shim)
+    };
+    processes().filter_map(own).collect()
+}
+
+impl Shim {
+    fn of(pid: Pid) -> Option<Shim> {
+        Shim::parse(
+            pid,
+            &std::fs::read_to_string(proc_file(pid, "cmdline")).ok()?,
+        )
+    }
+
+    fn parse(pid: Pid, command_line: &str) -> Option<Shim> {
+        let words: Vec<&str> = command_line.split('\0').collect();
+        let flag = |name| Some(words.windows(2).find(|pair| pair[0] == name)?[1]);
+        let is_shim = words[0].rsplit('/').next()?.starts_with("containerd-shim");
+        let (id, address) = (flag("-id")?.to_owned(), flag("-address")?.to_owned());
+        let is_cri_id = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_shim && is_cri_id && flag("-namespace")? == NAMESPACE).then_some(Shim {
+            pid,
+            id,
+            address,
+        })
+    }
+}
+
+fn proc_file(pid: Pid, name: &str) -> PathBuf {
+    format!("/proc/{}/{name}", pid.as_raw_nonzero()).into()
+}
+
+fn parent(pid: Pid) -> Option<Pid> {
+    let stat = std::fs::read_to_string(proc_file(pid, "stat")).ok()?;
+    Pid::from_raw(stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?)
+}
+
+/// Kills the shim and the `runc init` that may wait below it, and removes their files.
+async fn end(shim: &Shim) {
+    // The process id may have been reused since the listing.
+    let process = Process::of(shim.pid).ok();
+    let Some(process) = process.filter(|_| Shim::of(shim.pid).as_ref() == Some(shim)) else {
+        return;
+    };
+    let bundle = proc_file(shim.pid, "cwd").read_link().ok();
+    let children = processes().filter(|(pid, _)| parent(*pid) == Some(shim.pid));
+    let children: Vec<_> = children
+        .filter_map(|(pid, _)| Process::of(pid).ok())
+        .collect();
+    for process in children.iter().chain([&process]) {
+        process.signal(Signal::KILL);
+        let _ = tokio::time::timeout(EXIT_TIMEOUT, process.ended()).await;
+    }
+    // containerd removes the rest of the bundle at its next start.
+    if let Some(bundle) = bundle.filter(|bundle| bundle.ends_with(&shim.id)) {
+        let _ = umount2(&bundle.join("rootfs"), MntFlags::UMOUNT_NOFOLLOW);
+    }
+    let _ = remove_tree(&Path::new(RUNC_STATE).join(&shim.id));
+    let name = Sha256::digest(format!("{}/{NAMESPACE}/{}", shim.address, shim.id));
+    let _ = std::fs::remove_file(Path::new(SHIM_SOCKETS).join(hex::encode(name)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_shims_of_pods_count() {
+        let id = "a".repeat(64);
+        let counts = |program: &str, namespace: &str, id: &str| {
+            let words = [
+                program,
+                "-namespace",
+                namespace,
+                "-id",
+                id,
+                "-address",
+                "/a.sock",
+            ];
+            Shim::parse(Pid::INIT, &words.join("\0")).is_some()
+        };
+        assert!(counts("/bin/containerd-shim-runc-v2", "k8s.io", &id));
+        assert!(!counts("/bin/containerd-shim-runc-v2", "moby", &id));
+        assert!(!counts("/bin/containerd-shim-runc-v2", "k8s.io", "../x"));
+        assert!(!counts("/bin/grep", "k8s.io", &id));
+    }
+}

@@ -1,0 +1,119 @@
+//! containerd's `state` directory. It is under `/run`, so that `exec` and deletion work on a full disk, a reboot empties it, and
+//! the users of a user namespace can reach their root filesystems.
+//!
+//! Up to 0.2.0 it was `containerd/state` in the agent's directory. Containers that were started there keep containerd there, and
+//! afterwards that path is a bind mount of the new one, so that 0.2.0 finds the running containers after a rollback. A symbolic
+//! link would dangle after a reboot, and 0.2.0 would not start.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+use node_core::mounts;
+use node_core::removal::remove_tree;
+use node_io::{processes, same_file};
+use sha2::{Digest, Sha256};
+
+use super::config::Paths;
+use super::{ContainerdError, default_socket};
+
+const PARENT: &str = "/run/xebec";
+const LEGACY_DIR: &str = "containerd/state";
+/// One directory for each container with a process.
+const BUNDLES: &str = "io.containerd.runtime.v2.task/k8s.io";
+/// runc has its own state under each container's id.
+pub(super) const RUNC_STATE: &str = "/run/containerd/runc/k8s.io";
+
+/// The path under `/run` and the legacy one. Each agent's directory has its own, however its path is spelled.
+pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
+    let real = agent_dir.canonicalize();
+    let real = real.as_deref().unwrap_or(agent_dir);
+    let hash = hex::encode(&Sha256::digest(real.as_os_str().as_bytes())[..8]);
+    let state = Path::new(PARENT).join(format!("containerd-{hash}"));
+    (state, agent_dir.join(LEGACY_DIR))
+}
+
+/// Makes the directory ready for a containerd that is about to start, and says which it is.
+pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
+    let (state, former) = (paths.state.as_path(), paths.former_state.as_path());
+    if same_file(state, former) {
+        return Ok(state);
+    }
+    // In another mount namespace the bind mount is not seen, and the former directory is empty.
+    if bundles(former).next().is_some() && has_shims(former) {
+        return Ok(former);
+    }
+    for dir in [Path::new(PARENT), state] {
+        std::fs::create_dir_all(dir)
+            .and_then(|()| std::fs::set_permissions(dir, Permissions::from_mode(0o711)))
+            .map_err(ContainerdError::file("cannot create", dir))?;
+    }
+    if let Err(error) = expose_at_legacy_path(state, former) {
+        tracing::warn!(%error, "a rollback to 0.2.0 would not find the running containers");
+    }
+    Ok(state)
+}
+
+fn expose_at_legacy_path(state: &Path, former: &Path) -> io::Result<()> {
+    if std::fs::read_dir(former).is_ok_and(|mut entries| entries.next().is_some()) {
+        clear(former)?;
+    }
+    std::fs::create_dir_all(former)?;
+    let none = None::<&str>;
+    Ok(mount(Some(state), former, none, MsFlags::MS_BIND, none)?)
+}
+
+/// A shim works in the bundle of its sandbox.
+fn has_shims(state: &Path) -> bool {
+    let Ok(state) = state.canonicalize() else {
+        return false;
+    };
+    let mut directories = processes().filter_map(|(_, at)| at.join("cwd").read_link().ok());
+    directories.any(|directory| directory.starts_with(&state))
+}
+
+fn bundles(state: &Path) -> impl Iterator<Item = std::fs::DirEntry> + use<> {
+    let entries = std::fs::read_dir(state.join(BUNDLES));
+    entries.into_iter().flatten().flatten()
+}
+
+/// Removes a state directory whose processes have all ended, with what they left elsewhere below `/run`.
+fn clear(state: &Path) -> io::Result<()> {
+    let Ok(state) = state.canonicalize() else {
+        return Ok(());
+    };
+    mounts::unmount_below(&state).map_err(io::Error::other)?;
+    for bundle in bundles(&state) {
+        remove_tree(&Path::new(RUNC_STATE).join(bundle.file_name()))?;
+        // Several containers share a shim's socket.
+        let _ = shim_socket(&bundle.path()).map(std::fs::remove_file);
+    }
+    remove_tree(&state)
+}
+
+/// containerd 1 has the address in a file of its own, containerd 2 in a JSON object.
+fn shim_socket(bundle: &Path) -> Option<PathBuf> {
+    let read = |file| std::fs::read_to_string(bundle.join(file)).ok();
+    let text = read("address").or_else(|| read("bootstrap.json"))?;
+    let (_, path) = text.split_once("unix://")?;
+    path.split('"').next().map(PathBuf::from)
+}
+
+/// Removes the state below `/run`, as a reboot does. containerd and its shims must have ended.
+pub fn remove_state(agent_dir: &Path) -> io::Result<()> {
+    default_socket::unlink(&agent_dir.join("containerd"));
+    let (state, former) = state_paths(agent_dir);
+    if same_file(&state, &former) {
+        // 0.2.0 may have mounted root filesystems by this path.
+        let former = former.canonicalize()?;
+        mounts::unmount_below(&former).map_err(io::Error::other)?;
+        mounts::cleanup_mount_point(&former).map_err(io::Error::other)?;
+    }
+    clear(&state)?;
+    // Other agents may still use it.
+    let _ = std::fs::remove_dir(PARENT);
+    Ok(())
+}

@@ -1,0 +1,524 @@
+//! The CRI client: typed calls over the runtime's unix socket, nothing decided here.
+//!
+//! It is the only access to containers. It must not know pods of the API.
+//!
+//! Upstream: `staging/src/k8s.io/cri-client`.
+
+mod gate;
+mod image_removal;
+pub mod runtime_features;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use k8s_cri::v1 as cri;
+use k8s_cri::v1::image_service_client::ImageServiceClient;
+use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
+use node_core::metrics::Timed;
+use tokio::net::UnixStream;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Code, Request, Status};
+
+pub use gate::{Gate, Hold};
+
+/// The largest response accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
+const MAX_MESSAGE_BYTES: usize = 40 << 20;
+/// How long an ordinary call may take, as the kubelet's `runtimeRequestTimeout`.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a container's end is waited for at most.
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Creating a sandbox includes its network.
+const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// What the runtime answered, or why it did not.
+pub type Result<T> = std::result::Result<T, Status>;
+
+/// A CRI v1 runtime.
+#[derive(Clone)]
+pub struct Cri {
+    socket: Arc<Path>,
+    channel: Channel,
+    gate: Gate,
+    runtime: RuntimeServiceClient<Timed<Channel>>,
+    images: ImageServiceClient<Timed<Channel>>,
+}
+
+/// The path in a `unix://` endpoint.
+pub(crate) fn socket_path(endpoint: &str) -> PathBuf {
+    PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
+}
+
+fn timed<T>(message: T, limit: Duration) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(limit);
+    request
+}
+
+impl Cri {
+    /// A client of the runtime at `endpoint` (`unix:///path`); connects when first used, and again when the runtime restarts.
+    pub fn new(endpoint: &str) -> Cri {
+        let path = socket_path(endpoint);
+        let socket = path.as_path().into();
+        let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(
+            tower::service_fn(move |_: Uri| {
+                let path = path.clone();
+                async move { UnixStream::connect(path).await.map(TokioIo::new) }
+            }),
+        );
+        Cri {
+            runtime: RuntimeServiceClient::new(Timed::runtime(channel.clone()))
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            images: ImageServiceClient::new(Timed::runtime(channel.clone()))
+                .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            socket,
+            channel,
+            gate: Gate::default(),
+        }
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    /// The transport, for services of the runtime beside CRI.
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    pub async fn version(&self) -> Result<cri::VersionResponse> {
+        let message = cri::VersionRequest {
+            version: "0.1.0".into(),
+        };
+        Ok(self
+            .runtime
+            .clone()
+            .version(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner())
+    }
+
+    pub async fn status(&self, verbose: bool) -> Result<cri::StatusResponse> {
+        let message = cri::StatusRequest { verbose };
+        Ok(self
+            .runtime
+            .clone()
+            .status(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner())
+    }
+
+    /// What the runtime asks its caller to keep to; one of before CRI had this call does not know it.
+    pub async fn runtime_config(&self) -> Result<cri::RuntimeConfigResponse> {
+        let message = cri::RuntimeConfigRequest {};
+        let mut runtime = self.runtime.clone();
+        let response = runtime.runtime_config(timed(message, REQUEST_TIMEOUT));
+        Ok(response.await?.into_inner())
+    }
+
+    /// Creates a sandbox by one of the runtime's handlers; the empty name is its own choice.
+    pub async fn run_sandbox(
+        &self,
+        config: cri::PodSandboxConfig,
+        runtime_handler: String,
+    ) -> Result<String> {
+        let _creating = self.gate.pass_sandbox().await?;
+        let message = cri::RunPodSandboxRequest {
+            config: Some(config),
+            runtime_handler,
+        };
+        let response = self
+            .runtime
+            .clone()
+            .run_pod_sandbox(timed(message, SANDBOX_TIMEOUT))
+            .await?;
+        Ok(response.into_inner().pod_sandbox_id)
+    }
+
+    pub async fn stop_sandbox(&self, id: &str) -> Result<()> {
+        let message = cri::StopPodSandboxRequest {
+            pod_sandbox_id: id.into(),
+        };
+        ignore_not_found(
+            self.runtime
+                .clone()
+                .stop_pod_sandbox(timed(message, REQUEST_TIMEOUT))
+                .await,
+        )
+    }
+
+    pub async fn remove_sandbox(&self, id: &str) -> Result<()> {
+        let message = cri::RemovePodSandboxRequest {
+            pod_sandbox_id: id.into(),
+        };
+        ignore_not_found(
+            self.runtime
+                .clone()
+                .remove_pod_sandbox(timed(message, REQUEST_TIMEOUT))
+                .await,
+        )
+    }
+
+    pub async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>> {
+        let message = cri::PodSandboxStatusRequest {
+            pod_sandbox_id: id.into(),
+            verbose: false,
+        };
+        match self
+            .runtime
+            .clone()
+            .pod_sandbox_status(timed(message, REQUEST_TIMEOUT))
+            .await
+        {
+            Ok(response) => Ok(response.into_inner().status),
+            Err(status) if status.code() == Code::NotFound => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// The sandboxes that carry all `labels`; an empty list of labels means every sandbox.
+    pub async fn list_sandboxes(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::PodSandbox>> {
+        let filter = cri::PodSandboxFilter {
+            label_selector: owned(labels),
+            ..Default::default()
+        };
+        let message = cri::ListPodSandboxRequest {
+            filter: Some(filter),
+        };
+        Ok(self
+            .runtime
+            .clone()
+            .list_pod_sandbox(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .items)
+    }
+
+    /// The containers, running or not, that carry all `labels`.
+    pub async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>> {
+        let filter = cri::ContainerFilter {
+            label_selector: owned(labels),
+            ..Default::default()
+        };
+        let message = cri::ListContainersRequest {
+            filter: Some(filter),
+        };
+        Ok(self
+            .runtime
+            .clone()
+            .list_containers(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .containers)
+    }
+
+    pub async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>> {
+        let message = cri::ContainerStatusRequest {
+            container_id: id.into(),
+            verbose: false,
+        };
+        match self
+            .runtime
+            .clone()
+            .container_status(timed(message, REQUEST_TIMEOUT))
+            .await
+        {
+            Ok(response) => Ok(response.into_inner().status),
+            Err(status) if status.code() == Code::NotFound => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    pub async fn create_container(&self, message: cri::CreateContainerRequest) -> Result<String> {
+        self.gate.pass().await?;
+        let response = self
+            .runtime
+            .clone()
+            .create_container(timed(message, REQUEST_TIMEOUT))
+            .await?;
+        Ok(response.into_inner().container_id)
+    }
+
+    pub async fn start_container(&self, id: &str) -> Result<()> {
+        let message = cri::StartContainerRequest {
+            container_id: id.into(),
+        };
+        self.runtime
+            .clone()
+            .start_container(timed(message, REQUEST_TIMEOUT))
+            .await
+            .map(|_| ())
+    }
+
+    /// Asks the container to end and kills it after `grace_seconds`.
+    pub async fn stop_container(&self, id: &str, grace_seconds: i64) -> Result<()> {
+        let message = cri::StopContainerRequest {
+            container_id: id.into(),
+            timeout: grace_seconds,
+        };
+        // gRPC has no word for the longest grace periods that the API takes.
+        let grace = Duration::from_secs(grace_seconds.max(0).unsigned_abs());
+        let limit = REQUEST_TIMEOUT + grace.min(MAX_GRACE_PERIOD);
+        ignore_not_found(
+            self.runtime
+                .clone()
+                .stop_container(timed(message, limit))
+                .await,
+        )
+    }
+
+    /// Changes what a running container may use.
+    pub async fn update_container(
+        &self,
+        id: &str,
+        resources: cri::LinuxContainerResources,
+    ) -> Result<()> {
+        let message = cri::UpdateContainerResourcesRequest {
+            container_id: id.into(),
+            linux: Some(resources),
+            ..Default::default()
+        };
+        self.runtime
+            .clone()
+            .update_container_resources(timed(message, REQUEST_TIMEOUT))
+            .await
+            .map(|_| ())
+    }
+
+    /// Use `containerd::remove_container`, which also handles a leaked task.
+    pub(crate) async fn try_remove_container(&self, id: &str) -> Result<()> {
+        let message = cri::RemoveContainerRequest {
+            container_id: id.into(),
+        };
+        ignore_not_found(
+            self.runtime
+                .clone()
+                .remove_container(timed(message, REQUEST_TIMEOUT))
+                .await,
+        )
+    }
+
+    pub(crate) async fn reopen_log(&self, id: &str) -> Result<()> {
+        let message = cri::ReopenContainerLogRequest {
+            container_id: id.into(),
+        };
+        self.runtime
+            .clone()
+            .reopen_container_log(timed(message, REQUEST_TIMEOUT))
+            .await
+            .map(|_| ())
+    }
+
+    /// Runs a command to its end, `limit` at most.
+    pub async fn exec_sync(
+        &self,
+        id: &str,
+        cmd: Vec<String>,
+        limit: Duration,
+    ) -> Result<cri::ExecSyncResponse> {
+        let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
+        let message = cri::ExecSyncRequest {
+            container_id: id.into(),
+            cmd,
+            timeout,
+        };
+        let call_limit = limit.saturating_add(Duration::from_secs(10));
+        Ok(self
+            .runtime
+            .clone()
+            .exec_sync(timed(message, call_limit))
+            .await?
+            .into_inner())
+    }
+
+    /// The address at which the runtime streams the command's standard streams.
+    pub async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
+        Ok(self
+            .runtime
+            .clone()
+            .exec(timed(request, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .url)
+    }
+
+    /// The address at which the runtime streams the container's own standard streams.
+    pub async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
+        Ok(self
+            .runtime
+            .clone()
+            .attach(timed(request, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .url)
+    }
+
+    /// The address at which the runtime forwards ports of a sandbox.
+    pub async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
+        Ok(self
+            .runtime
+            .clone()
+            .port_forward(timed(request, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .url)
+    }
+
+    /// What the containers use that carry all `labels`; an empty list of labels means every container.
+    pub async fn list_container_stats(
+        &self,
+        labels: &[(&str, &str)],
+    ) -> Result<Vec<cri::ContainerStats>> {
+        let filter = cri::ContainerStatsFilter {
+            label_selector: owned(labels),
+            ..Default::default()
+        };
+        let message = cri::ListContainerStatsRequest {
+            filter: Some(filter),
+        };
+        Ok(self
+            .runtime
+            .clone()
+            .list_container_stats(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .stats)
+    }
+
+    /// Sends the node's pod CIDR to the runtime.
+    pub async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<()> {
+        let network_config = Some(cri::NetworkConfig {
+            pod_cidr: pod_cidr.into(),
+        });
+        let message = cri::UpdateRuntimeConfigRequest {
+            runtime_config: Some(cri::RuntimeConfig { network_config }),
+        };
+        self.runtime
+            .clone()
+            .update_runtime_config(timed(message, REQUEST_TIMEOUT))
+            .await
+            .map(|_| ())
+    }
+
+    pub async fn container_events(&self) -> Result<tonic::Streaming<cri::ContainerEventResponse>> {
+        Ok(self
+            .runtime
+            .clone()
+            .get_container_events(cri::GetEventsRequest {})
+            .await?
+            .into_inner())
+    }
+
+    /// The image as it is on this node, if it is.
+    pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
+        let image = Some(cri::ImageSpec {
+            image: image.into(),
+            ..Default::default()
+        });
+        let message = cri::ImageStatusRequest {
+            image,
+            verbose: false,
+        };
+        Ok(self
+            .images
+            .clone()
+            .image_status(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .image)
+    }
+
+    /// The image with the runtime's verbose info.
+    pub async fn image_details(&self, image: &str) -> Result<cri::ImageStatusResponse> {
+        let image = Some(cri::ImageSpec {
+            image: image.into(),
+            ..Default::default()
+        });
+        let message = cri::ImageStatusRequest {
+            image,
+            verbose: true,
+        };
+        let mut images = self.images.clone();
+        let response = images.image_status(timed(message, REQUEST_TIMEOUT));
+        Ok(response.await?.into_inner())
+    }
+
+    /// Bytes and inodes that images take.
+    pub async fn image_usage(&self) -> Result<(u64, u64)> {
+        let message = timed(cri::ImageFsInfoRequest {}, REQUEST_TIMEOUT);
+        let all = self.images.clone().image_fs_info(message).await?;
+        let value = |value: Option<cri::UInt64Value>| value.map_or(0, |v| v.value);
+        let all = all.into_inner().image_filesystems;
+        Ok(all.into_iter().fold((0, 0), |(bytes, inodes), one| {
+            (
+                bytes + value(one.used_bytes),
+                inodes + value(one.inodes_used),
+            )
+        }))
+    }
+
+    pub async fn list_images(&self) -> Result<Vec<cri::Image>> {
+        let message = cri::ListImagesRequest { filter: None };
+        Ok(self
+            .images
+            .clone()
+            .list_images(timed(message, REQUEST_TIMEOUT))
+            .await?
+            .into_inner()
+            .images)
+    }
+
+    /// Pulls an image; the runtime ends a pull without progress, so no limit is set here.
+    pub(crate) async fn pull_image(
+        &self,
+        image: &str,
+        auth: Option<cri::AuthConfig>,
+        sandbox: cri::PodSandboxConfig,
+    ) -> Result<String> {
+        let image = Some(cri::ImageSpec {
+            image: image.into(),
+            ..Default::default()
+        });
+        let message = cri::PullImageRequest {
+            image,
+            auth,
+            sandbox_config: Some(sandbox),
+        };
+        Ok(self
+            .images
+            .clone()
+            .pull_image(message)
+            .await?
+            .into_inner()
+            .image_ref)
+    }
+}
+
+/// A gRPC error as Go prints it, which is what the kubelet shows.
+pub fn describe(status: &Status) -> String {
+    format!(
+        "rpc error: code = {:?} desc = {}",
+        status.code(),
+        status.message()
+    )
+}
+
+fn owned(labels: &[(&str, &str)]) -> std::collections::HashMap<String, String> {
+    labels
+        .iter()
+        .map(|(k, v)| (k.to_string(), v.to_string()))
+        .collect()
+}
+
+fn ignore_not_found<T>(response: std::result::Result<T, Status>) -> Result<()> {
+    match response {
+        Ok(_) => Ok(()),
+        Err(status) if status.code() == Code::NotFound => Ok(()),
+        Err(status) => Err(status),
+    }
+}

@@ -1,0 +1,67 @@
+//! Delays the creation of sandboxes and containers while the runtime responds but is not fit to create them. All other calls go on, so pods
+//! can still be deleted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tonic::Status;
+
+/// How long a creation waits before it fails with the reason.
+const CREATE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why nothing may be created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Hold {
+    /// CRI may not list all containers yet: one would be created twice.
+    Containers,
+    /// Layers may be damaged, or the pause image missing.
+    Images,
+}
+
+/// Clones share their state. It is open at first.
+#[derive(Debug, Clone, Default)]
+pub struct Gate {
+    holds: watch::Sender<BTreeSet<Hold>>,
+    /// Read by every creation of a sandbox.
+    sandboxes: Arc<RwLock<()>>,
+}
+
+impl Gate {
+    pub fn hold(&self, hold: Hold) {
+        self.holds.send_if_modified(|holds| holds.insert(hold));
+    }
+
+    pub fn release(&self, hold: Hold) {
+        self.holds.send_if_modified(|holds| holds.remove(&hold));
+    }
+
+    /// Whether what CRI does not list is really gone.
+    pub fn lists_are_complete(&self) -> bool {
+        !self.holds.borrow().contains(&Hold::Containers)
+    }
+
+    /// Whether a sandbox is being created: it has its address before CRI lists it.
+    pub(crate) fn is_creating_sandbox(&self) -> bool {
+        self.sandboxes.try_write().is_err()
+    }
+
+    /// Waits a limited time for the gate to open.
+    pub async fn pass(&self) -> Result<(), Status> {
+        let mut holds = self.holds.subscribe();
+        let open = async { holds.wait_for(BTreeSet::is_empty).await.map(drop) };
+        let _ = tokio::time::timeout(CREATE_WAIT_TIMEOUT, open).await;
+        let reason = match self.holds.borrow().first() {
+            None => return Ok(()),
+            Some(Hold::Containers) => "containerd has not loaded its containers yet",
+            Some(Hold::Images) => "the node's images are not ready yet",
+        };
+        Err(Status::unavailable(reason))
+    }
+
+    pub(super) async fn pass_sandbox(&self) -> Result<RwLockReadGuard<'_, ()>, Status> {
+        self.pass().await?;
+        Ok(self.sandboxes.read().await)
+    }
+}

@@ -1,0 +1,169 @@
+//! Which images go first, and how much space is to be freed. Pure.
+//!
+//! Times are monotonic and kept in memory: after a restart of the agent all images count as new, as with a kubelet.
+
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use k8s_cri::v1::Image;
+
+/// What is known of an image's use. Ordered by which goes first: one that was never used, then the least recently used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Record {
+    last_used: Option<Instant>,
+    first_detected: Instant,
+}
+
+/// By the image's id.
+#[derive(Debug, Default)]
+pub(super) struct Usage(HashMap<String, Record>);
+
+/// An image that no container uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Unused {
+    pub(super) id: String,
+    pub(super) unused_for: Duration,
+}
+
+impl Usage {
+    /// Notes which images exist and which are used now. Returns the others that have `min_age`, in the order of their deletion.
+    pub(super) fn observe(
+        &mut self,
+        present: &[&str],
+        used: &HashSet<&str>,
+        min_age: Duration,
+        now: Instant,
+    ) -> Vec<Unused> {
+        let new = Record {
+            last_used: None,
+            first_detected: now,
+        };
+        let record = |id: &&str| {
+            let mut record = self.0.get(*id).copied().unwrap_or(new);
+            record.last_used = used.contains(id).then_some(now).or(record.last_used);
+            ((*id).to_owned(), record)
+        };
+        self.0 = present.iter().map(record).collect();
+        let mut unused: Vec<(Record, &String)> = self.0.iter().map(|(id, r)| (*r, id)).collect();
+        unused.retain(|(r, id)| !used.contains(id.as_str()) && now - r.first_detected >= min_age);
+        unused.sort();
+        let unused = unused.into_iter().map(|(record, id)| Unused {
+            id: id.clone(),
+            unused_for: now - record.last_used.unwrap_or(record.first_detected),
+        });
+        unused.collect()
+    }
+
+    /// A pod names the image, though no container has it.
+    pub(super) fn used(&mut self, id: &str, now: Instant) {
+        if let Some(record) = self.0.get_mut(id) {
+            record.last_used = Some(now);
+        }
+    }
+}
+
+/// Whether the image is pinned, or has a name that no pull gave it: only a pull adds a digest in the repository of a tag.
+pub(super) fn is_irreplaceable(image: &Image) -> bool {
+    let digests = image.repo_digests.iter();
+    let pulled: Vec<&str> = digests.filter_map(|name| name.split('@').next()).collect();
+    let is_pulled = |tag: &String| {
+        let repository = tag.rsplit_once(':').map(|(repository, _)| repository);
+        repository.is_some_and(|repository| pulled.contains(&repository))
+    };
+    // What `ctr images import --digests` calls an image of an archive.
+    let is_import = |name: &&str| {
+        name.trim_start_matches("docker.io/library/")
+            .starts_with("import-2")
+    };
+    image.pinned || !image.repo_tags.iter().all(is_pulled) || pulled.iter().any(is_import)
+}
+
+/// Rounded up, as `df` does.
+pub(super) fn used_percent(disk: disk_space::Usage) -> u64 {
+    let available = u128::from(disk.available.min(disk.total)) * 100;
+    let available = available.checked_div(disk.total.into()).unwrap_or(100);
+    100 - u64::try_from(available).unwrap_or(100)
+}
+
+/// The bytes that must be available again, if the usage has reached the high threshold.
+pub(super) fn target(disk: disk_space::Usage, high: u8, low: u8) -> Option<u64> {
+    let is_full = high < 100 && disk.total > 0 && used_percent(disk) >= high.into();
+    is_full.then(|| disk.total / 100 * (100 - u64::from(low.min(100))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_recently_used_go_first_once_they_are_old_enough() {
+        let (mut usage, start) = (Usage::default(), Instant::now());
+        let mut at = |minute: u64, present: &str, used: &str| {
+            let present: Vec<&str> = present.split(' ').collect();
+            let (used, now) = (
+                used.split(' ').collect(),
+                start + Duration::from_secs(minute * 60),
+            );
+            let unused = usage.observe(&present, &used, Duration::from_secs(120), now);
+            let unused = unused.iter();
+            let unused = unused.map(|one| format!("{}:{}", one.id, one.unused_for.as_secs() / 60));
+            unused.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(at(0, "a b c", "a b"), "");
+        assert_eq!(at(1, "a b c d", "a"), "");
+        assert_eq!(at(2, "a b c d", "a"), "c:2 b:2");
+        assert_eq!(at(5, "a b c d", ""), "c:5 d:4 b:5 a:3");
+        // One that was deleted and pulled again is new.
+        assert_eq!(at(6, "a b d", "b"), "d:5 a:4");
+        assert_eq!(at(7, "a b c d", "b"), "d:6 a:5");
+    }
+
+    #[test]
+    fn what_no_pull_brought_is_spared() {
+        for (tags, digests, pinned, expected) in [
+            ("r:5000/a:1 r:5000/a:2", "r:5000/a@sha256:0", false, false),
+            ("", "r/a@sha256:0", false, false),
+            // Its archive has been replaced by a newer one.
+            ("", "", false, false),
+            ("r/a:1", "r/a@sha256:0", true, true),
+            (crate::containerd::PAUSE_IMAGE, "", false, true),
+            ("r/a:1 r/b:1", "r/a@sha256:0", false, true),
+            ("", "import-2026-01-02@sha256:0", false, true),
+            (
+                "",
+                "docker.io/library/import-2026-01-02@sha256:0",
+                false,
+                true,
+            ),
+        ] {
+            let names = |text: &str| text.split_whitespace().map(Into::into).collect();
+            let image = Image {
+                repo_tags: names(tags),
+                repo_digests: names(digests),
+                pinned,
+                ..Image::default()
+            };
+            assert_eq!(is_irreplaceable(&image), expected, "{image:?}");
+        }
+    }
+
+    #[test]
+    fn from_the_high_threshold_down_to_the_low_one() {
+        for (total, available, high, expected) in [
+            (1000, 160, 85, None),
+            (1000, 159, 85, Some(200)),
+            (1000, 0, 85, Some(200)),
+            (1000, 0, 100, None),
+            (1000, 2000, 85, None),
+            (0, 0, 85, None),
+            (u64::MAX, u64::MAX / 2, 85, None),
+        ] {
+            let disk = disk_space::Usage {
+                total,
+                free: available,
+                available,
+            };
+            assert_eq!(target(disk, high, 80), expected, "{available} of {total}");
+        }
+    }
+}

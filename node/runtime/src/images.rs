@@ -1,0 +1,89 @@
+//! Container images: pulled from a registry (`pull`, `keyring`, `node_credentials`), or imported: the built-in pause image and the archives in
+//! `DATA_DIR/agent/images/`.
+//!
+//! Imports go through containerd's own `ctr` tool, which is part of every containerd package: an import is a
+//! content upload, an index walk, a diff per layer and a snapshot, all of which `ctr` already does inside one lease.
+//! The import must not know pods or the Kubernetes API.
+//!
+//! Upstream: `pkg/kubelet/images`.
+
+mod archive;
+mod credential_provider;
+mod importer;
+pub(crate) mod keyring;
+mod layers;
+pub mod node_credentials;
+mod pause;
+pub mod pull;
+mod record;
+mod watcher;
+
+use std::path::{Path, PathBuf};
+
+pub use watcher::watch;
+
+use crate::containerd::ContainerdError;
+
+/// Where images come from and go to.
+#[derive(Debug, Clone)]
+pub struct ImagesConfig {
+    /// `DATA_DIR/agent`: archives are read from `images/` below it.
+    pub agent_dir: PathBuf,
+    /// containerd's socket, from [`crate::containerd::Containerd::socket`].
+    pub containerd: PathBuf,
+    pub snapshotter: String,
+}
+
+impl ImagesConfig {
+    fn archives(&self) -> PathBuf {
+        self.agent_dir.join("images")
+    }
+
+    fn record(&self) -> PathBuf {
+        // Beside containerd's content, so that wiping the one also wipes the memory of the other.
+        self.agent_dir.join("containerd/root/xebec-imported.json")
+    }
+
+    fn synced_layers(&self) -> PathBuf {
+        self.agent_dir
+            .join("containerd/root/xebec-synced-layers.json")
+    }
+}
+
+/// Why an image could not be imported.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageError {
+    #[error("cannot import {what}: {source}")]
+    Import {
+        /// The archive or image.
+        what: String,
+        #[source]
+        source: ContainerdError,
+    },
+    #[error("containerd: {}", .0.message())]
+    Api(#[from] tonic::Status),
+    /// The processor has no built-in pause program.
+    #[error("there is no built-in pause image for the architecture {0}")]
+    Architecture(String),
+    /// A file could not be read or written.
+    #[error("{action} {path}: {source}")]
+    File {
+        /// What was tried, as a verb.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: std::io::Error,
+    },
+}
+
+impl ImageError {
+    fn file(action: &'static str, path: &Path, source: std::io::Error) -> ImageError {
+        ImageError::File {
+            action,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Image credential providers: programs that return a registry's credentials, with the cache of their responses.
+//!
+//! Upstream: `pkg/credentialprovider/plugin`.
+
+mod config;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use node_io::truncate;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::sync::Mutex;
+
+pub(super) use config::load;
+
+use super::keyring;
+use super::keyring::Credential;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How much of a plugin's error output is logged.
+const MAX_ERROR_BYTES: usize = 500;
+
+/// By the pattern of the images that they are for.
+type Entries = Vec<(String, Credential)>;
+
+pub(super) struct Provider {
+    spec: config::Spec,
+    program: PathBuf,
+    default_cache_duration: SignedDuration,
+    /// By repository, by registry, or under the empty name for all. Held while the plugin runs, so that many pods run it once.
+    cache: Mutex<HashMap<String, Cached>>,
+}
+
+/// By the wall clock, which also runs while the machine sleeps.
+struct Cached {
+    entries: Entries,
+    valid: std::ops::Range<Timestamp>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Response {
+    api_version: String,
+    kind: String,
+    cache_key_type: CacheKeyType,
+    cache_duration: Option<String>,
+    #[serde(default)]
+    auth: Value,
+}
+
+#[derive(Deserialize)]
+enum CacheKeyType {
+    Image,
+    Registry,
+    Global,
+}
+
+/// It never quotes the response, which holds passwords.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProviderError {
+    #[error("cannot run it: {0}")]
+    Run(#[from] std::io::Error),
+    #[error("no response within {TIMEOUT:?}")]
+    Timeout,
+    #[error("{0}: {1}")]
+    Failed(ExitStatus, String),
+    #[error(
+        "its output is not a CredentialProviderResponse of {0} with a valid cacheKeyType and cacheDuration"
+    )]
+    Response(String),
+}
+
+impl Provider {
+    pub(super) fn name(&self) -> &str {
+        &self.spec.name
+    }
+
+    /// `repository` is an image's full name without tag and digest.
+    pub(super) async fn provide(&self, repository: &str) -> Result<Entries, ProviderError> {
+        let mut patterns = self.spec.match_images.iter();
+        if !patterns.any(|pattern| keyring::covers(pattern, repository)) {
+            return Ok(Vec::new());
+        }
+        let registry = repository.split('/').next().unwrap_or_default();
+        let mut cache = self.cache.lock().await;
+        let now = Timestamp::now();
+        cache.retain(|_, cached| cached.valid.contains(&now));
+        if let Some(cached) = [repository, registry, ""]
+            .iter()
+            .find_map(|k| cache.get(*k))
+        {
+            return Ok(cached.entries.clone());
+        }
+        let output = tokio::time::timeout(TIMEOUT, self.run(repository)).await;
+        let output = output.map_err(|_| ProviderError::Timeout)??;
+        let invalid = || ProviderError::Response(self.spec.api_version.clone());
+        let (response, duration) = self.parse(&output).ok_or_else(invalid)?;
+        let key = match response.cache_key_type {
+            CacheKeyType::Image => repository,
+            CacheKeyType::Registry => registry,
+            CacheKeyType::Global => "",
+        };
+        let entries = keyring::entries(&response.auth, "").unwrap_or_default();
+        let cached = Cached {
+            entries: entries.clone(),
+            valid: now..now.checked_add(duration).unwrap_or(Timestamp::MAX),
+        };
+        cache.insert(key.to_owned(), cached);
+        Ok(entries)
+    }
+
+    async fn run(&self, repository: &str) -> Result<Vec<u8>, ProviderError> {
+        let environment = self.spec.env.iter().flatten();
+        let mut child = Command::new(&self.program)
+            .args(self.spec.args.iter().flatten())
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("XEBEC_TOKEN")
+            .envs(environment.map(|variable| (&variable.name, &variable.value)))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let request = json!({"kind": "CredentialProviderRequest", "apiVersion": self.spec.api_version, "image": repository});
+        if let Some(mut input) = child.stdin.take() {
+            // A plugin need not read it.
+            let _ = input.write_all(format!("{request}\n").as_bytes()).await;
+        }
+        let output = child.wait_with_output().await?;
+        if !output.status.success() {
+            let mut errors = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            truncate(&mut errors, MAX_ERROR_BYTES);
+            return Err(ProviderError::Failed(output.status, errors));
+        }
+        Ok(output.stdout)
+    }
+
+    fn parse(&self, output: &[u8]) -> Option<(Response, SignedDuration)> {
+        let response: Response = serde_json::from_slice(output).ok()?;
+        let duration = match &response.cache_duration {
+            Some(text) => component_helpers::parse_duration(text).ok()?,
+            None => self.default_cache_duration,
+        };
+        let is_valid = response.kind == "CredentialProviderResponse"
+            && response.api_version == self.spec.api_version;
+        is_valid.then_some((response, duration))
+    }
+}

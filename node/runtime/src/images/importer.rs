@@ -1,0 +1,223 @@
+//! Imports what containerd lacks of the pause image and the archives, one at a time.
+//!
+//! It must not know when to import.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::layers::Layers;
+use super::record::{Record, Stamp};
+use super::{ImageError, ImagesConfig, archive, pause};
+use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr};
+
+/// File name endings of archives that are imported.
+const EXTENSIONS: [&str; 3] = [".tar", ".tar.gz", ".tgz"];
+/// An archive that changed within this time may still be being written.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+const FIRST_RETRY: Duration = Duration::from_secs(4);
+/// The longest wait after a failure of the node, such as a full disk.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
+/// The longest wait after any other failure: a damaged archive may be large.
+const MAX_DAMAGED_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// What containerd calls the blobs of an import while they are written.
+const IMPORT_INGESTS: &str = "tar-";
+
+/// The last import of an archive, which failed.
+struct Failure {
+    stamp: Stamp,
+    delay: Duration,
+    retry_at: Instant,
+}
+
+pub(super) struct Importer {
+    config: ImagesConfig,
+    api: Api,
+    record: Record,
+    /// By the archive's name.
+    failures: HashMap<String, Failure>,
+}
+
+pub(super) fn is_archive(name: &str) -> bool {
+    !name.starts_with('.') && EXTENSIONS.iter().any(|ending| name.ends_with(ending))
+}
+
+impl Importer {
+    pub(super) fn new(config: &ImagesConfig, api: Api) -> Importer {
+        Importer {
+            record: Record::load(&config.record()),
+            config: config.clone(),
+            api,
+            failures: HashMap::new(),
+        }
+    }
+
+    /// The names of the images that containerd has.
+    pub(super) async fn present(&self) -> Result<Vec<String>, ImageError> {
+        let images = self.api.images().await?;
+        Ok(images.into_iter().map(|image| image.name).collect())
+    }
+
+    pub(super) async fn import_pause(&self) -> Result<(), ImageError> {
+        let arch = std::env::consts::ARCH;
+        let program =
+            pause::program_for(arch).ok_or_else(|| ImageError::Architecture(arch.to_owned()))?;
+        let bytes = archive::pause_archive(PAUSE_IMAGE, &program)
+            .map_err(|source| ImageError::file("cannot build", Path::new(PAUSE_IMAGE), source))?;
+        self.import(PAUSE_IMAGE, "-", &bytes).await.map(drop)
+    }
+
+    /// Imports the archives that are new or have changed, or whose images are not all `present`. One that fails does not hold up
+    /// the others. `is_complete` says of an archive that its writer is done.
+    pub(super) async fn import_archives(
+        &mut self,
+        present: &[String],
+        is_complete: impl Fn(&str) -> bool,
+        layers: &mut Layers,
+    ) {
+        let dir = self.config.archives();
+        let names = archive_names(&dir);
+        self.record.retain(&names);
+        self.failures.retain(|name, _| names.contains(name));
+        for name in names {
+            let path = dir.join(&name);
+            // An archive may vanish between listing and looking.
+            let Ok(stamp) = Stamp::of(&path) else {
+                continue;
+            };
+            let failure = self.failures.get(&name).filter(|f| f.stamp == stamp);
+            if self.record.holds(&name, stamp, present)
+                || failure.is_some_and(|f| f.retry_at > Instant::now())
+                || (stamp.is_younger_than(SETTLE_TIME) && !is_complete(&name))
+            {
+                continue;
+            }
+            let last_delay = failure.map(|f| f.delay);
+            match self.import(&name, &path.to_string_lossy(), &[]).await {
+                Ok(images) => {
+                    layers.sync().await;
+                    self.failures.remove(&name);
+                    self.record.insert(&name, stamp, images.clone());
+                    if let Err(error) = self.record.save(&self.config.record()) {
+                        tracing::warn!(%error, "the archive will be imported again at the next start");
+                    }
+                    tracing::info!(archive = %path.display(), ?images, "imported");
+                }
+                Err(error) => {
+                    let delay = retry_delay(last_delay, &error.to_string());
+                    tracing::warn!(archive = %path.display(), %error, retry_in = ?delay, "failed to import an image archive");
+                    let retry_at = Instant::now() + delay;
+                    let failure = Failure {
+                        stamp,
+                        delay,
+                        retry_at,
+                    };
+                    self.failures.insert(name, failure);
+                }
+            }
+        }
+    }
+
+    /// The names of the images in the archive.
+    async fn import(
+        &self,
+        what: &str,
+        file: &str,
+        stdin: &[u8],
+    ) -> Result<Vec<String>, ImageError> {
+        let output = self.run_ctr(file, stdin).await;
+        if output.is_err() {
+            // The next attempt would go on from blobs that this one, or one that was cut off, left incomplete.
+            let _ = self.api.abort_ingests(IMPORT_INGESTS).await;
+        }
+        let what = what.to_owned();
+        let output = output.map_err(|source| ImageError::Import { what, source })?;
+        Ok(imported_names(&output))
+    }
+
+    async fn run_ctr(&self, file: &str, stdin: &[u8]) -> Result<String, ContainerdError> {
+        let socket = &self.config.containerd;
+        let mut arguments = vec![
+            "images",
+            "import",
+            "--snapshotter",
+            &self.config.snapshotter,
+        ];
+        // Without it ctr 2 prints shortened names; ctr 1.6 does not have the flag.
+        let help = ctr(socket, &["images", "import", "--help"], &[]).await?;
+        if help.contains("--local") {
+            arguments.push("--local");
+        }
+        arguments.push(file);
+        ctr(socket, &arguments, stdin).await
+    }
+}
+
+fn retry_delay(last: Option<Duration>, error: &str) -> Duration {
+    let error = error.to_lowercase();
+    let of_the_node = ["no space left", "unavailable", "dial", "cannot run"];
+    let longest = match of_the_node.iter().any(|cause| error.contains(cause)) {
+        true => MAX_RETRY_DELAY,
+        false => MAX_DAMAGED_RETRY_DELAY,
+    };
+    last.map_or(FIRST_RETRY, |last| (last * 2).min(longest))
+}
+
+fn archive_names(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries
+        .filter(|entry| entry.path().is_file())
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| is_archive(name))
+        .collect();
+    names.sort();
+    names
+}
+
+/// The image names in what `ctr images import` prints: `unpacking NAME (DIGEST)...done`.
+fn imported_names(output: &str) -> Vec<String> {
+    let names = output.lines().filter_map(|line| {
+        let rest = line.strip_prefix("unpacking ")?;
+        rest.split(' ').next().map(str::to_owned)
+    });
+    let mut names: Vec<String> = names.collect();
+    names.dedup();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_read_from_the_output_of_ctr() {
+        let output = "unpacking docker.io/library/a-b:1 (sha256:0123)...done\nunpacking docker.io/library/a:2 (sha256:4)...done\n";
+        assert_eq!(
+            imported_names(output),
+            ["docker.io/library/a-b:1", "docker.io/library/a:2"]
+        );
+    }
+
+    #[test]
+    fn only_damaged_archives_wait_long() {
+        for (last, error, expected) in [
+            (None, "unexpected EOF", 4),
+            (Some(16), "unexpected EOF", 32),
+            (Some(512), "unrecognized image format", 600),
+            (Some(512), "write /data: no space left on device", 16),
+            (Some(16), "failed to dial containerd.sock", 16),
+        ] {
+            let delay = retry_delay(last.map(Duration::from_secs), error);
+            assert_eq!(delay.as_secs(), expected, "{last:?} {error}");
+        }
+    }
+
+    #[test]
+    fn only_archives_are_taken() {
+        let taken = |name| is_archive(name);
+        assert!(taken("a.tar") && taken("a.tar.gz") && taken("a.tgz"));
+        assert!(!taken(".a.tar") && !taken("a.tar.part") && !taken("README"));
+    }
+}

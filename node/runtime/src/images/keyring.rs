@@ -1,0 +1,221 @@
+//! Credentials for image registries in Docker's format, chosen by host and path as the kubelet does. Pure.
+//!
+//! Upstream: `pkg/credentialprovider/keyring.go`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use k8s_cri::v1::AuthConfig;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// The registry of an image without one.
+const DEFAULT_REGISTRY: &str = "docker.io";
+/// What that one is called in credentials.
+const DEFAULT_KEYS: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
+
+/// What a registry may be shown, and whose it is.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Credential {
+    pub auth: AuthConfig,
+    /// Of user and password: equal ones open the same images.
+    pub hash: String,
+    /// Uid of the Secret; empty for the node's own.
+    pub secret: String,
+}
+
+/// An image's name as written, without tag and digest.
+pub fn repository(image: &str) -> &str {
+    let image = image.split('@').next().unwrap_or_default();
+    let name = image.rfind('/').map_or(0, |slash| slash + 1);
+    match image[name..].find(':') {
+        Some(tag) => &image[..name + tag],
+        None => image,
+    }
+}
+
+/// With its registry in front, as Docker completes it.
+pub(super) fn full_name(image: &str) -> String {
+    let name = repository(image);
+    match name.split_once('/') {
+        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => name.to_string(),
+        Some(_) => format!("{DEFAULT_REGISTRY}/{name}"),
+        None => format!("{DEFAULT_REGISTRY}/library/{name}"),
+    }
+}
+
+/// Host and path of an entry, which may be written as a URL. `/v1/` and `/v2/` mean the whole registry.
+pub(super) fn key(entry: &str) -> String {
+    let rest = entry
+        .strip_prefix("https://")
+        .or_else(|| entry.strip_prefix("http://"))
+        .unwrap_or(entry);
+    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let path = if path.starts_with("/v1/") || path.starts_with("/v2/") {
+        &path[3..]
+    } else {
+        path
+    };
+    format!("{host}{}", if path == "/" { "" } else { path })
+}
+
+/// Whether credentials for `key` are good for the image: its path begins so, and each part of its host matches.
+pub(super) fn covers(key: &str, image: &str) -> bool {
+    let split = |text: &str| -> (Vec<String>, Option<String>, String) {
+        let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+        let (host, port) = match authority.split_once(':') {
+            Some((host, port)) => (host, Some(port.to_string())),
+            None => (authority, None),
+        };
+        let parts = host.split('.').map(str::to_string);
+        (parts.collect(), port, path.to_string())
+    };
+    let ((globs, glob_port, prefix), (parts, port, path)) = (split(key), split(image));
+    glob_port == port
+        && globs.len() == parts.len()
+        && path.starts_with(&prefix)
+        && globs
+            .iter()
+            .zip(&parts)
+            .all(|(glob, part)| matches(glob, part))
+}
+
+/// `*` stands for any characters, `?` for one.
+fn matches(glob: &str, text: &str) -> bool {
+    let mut rest = glob.chars();
+    match rest.next() {
+        None => text.is_empty(),
+        Some('*') => {
+            let mut ends = text.char_indices().map(|(i, _)| i).chain([text.len()]);
+            ends.any(|from| matches(rest.as_str(), &text[from..]))
+        }
+        Some(c) => {
+            let mut chars = text.chars();
+            chars.next().is_some_and(|t| c == '?' || c == t)
+                && matches(rest.as_str(), chars.as_str())
+        }
+    }
+}
+
+/// All credentials that the secrets hold for the image, the most specific first.
+pub(crate) fn credentials<'a>(
+    image: &str,
+    secrets: impl Iterator<Item = &'a Secret>,
+) -> Vec<Credential> {
+    matching(image, secrets.filter_map(of_secret).flatten().collect())
+}
+
+/// Those of `all`, which are by their keys, that are good for the image, the most specific first.
+pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<Credential> {
+    let name = full_name(image);
+    all.sort_by(|(a, _), (b, _)| b.cmp(a));
+    let found: Vec<Credential> = all
+        .iter()
+        .filter(|(key, _)| covers(key, &name))
+        .map(|(_, credential)| credential.clone())
+        .collect();
+    if !found.is_empty() || !name.starts_with(&format!("{DEFAULT_REGISTRY}/")) {
+        return found;
+    }
+    let of_default = all
+        .into_iter()
+        .filter(|(key, _)| DEFAULT_KEYS.contains(&key.as_str()));
+    of_default.map(|(_, credential)| credential).collect()
+}
+
+fn of_secret(secret: &Secret) -> Option<Vec<(String, Credential)>> {
+    let data = secret.data.as_ref()?;
+    let modern = data
+        .get(".dockerconfigjson")
+        .and_then(|d| serde_json::from_slice::<Value>(&d.0).ok());
+    let list = match modern {
+        Some(config) => config.get("auths")?.clone(),
+        None => serde_json::from_slice(&data.get(".dockercfg")?.0).ok()?,
+    };
+    entries(&list, secret.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// The credentials in the `auths` of a `config.json`, by their keys.
+pub(super) fn entries(list: &Value, uid: &str) -> Option<Vec<(String, Credential)>> {
+    let one = |(name, entry): (&String, &Value)| {
+        let auth = auth(entry);
+        let mut hash = Sha256::new();
+        for part in [&auth.username, &auth.password] {
+            hash.update(part.len().to_le_bytes());
+            hash.update(part.as_bytes());
+        }
+        let credential = Credential {
+            auth,
+            hash: hex::encode(hash.finalize()),
+            secret: uid.into(),
+        };
+        (key(name), credential)
+    };
+    Some(list.as_object()?.iter().map(one).collect())
+}
+
+fn auth(entry: &Value) -> AuthConfig {
+    let text = |key: &str| {
+        entry
+            .get(key)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_string()
+    };
+    let decoded = STANDARD
+        .decode(text("auth"))
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
+    let (username, password) = match decoded.as_deref().and_then(|d| d.split_once(':')) {
+        Some((username, password)) => (username.to_string(), password.to_string()),
+        None => (text("username"), text("password")),
+    };
+    AuthConfig {
+        username,
+        password,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn by_host_and_path() {
+        let entry = |user: &str| json!({"auth": STANDARD.encode(format!("{user}:p"))});
+        let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
+            "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
+            "*.wild.example": entry("wild"), "r?.wild.example/x": {"username": "x", "password": "p"}}});
+        let secret: Secret = serde_json::from_value(
+            json!({"data": {".dockerconfigjson": STANDARD.encode(config.to_string())}}),
+        )
+        .expect("a secret");
+        let check = |image: &str, expect: &[&str]| {
+            let found = credentials(image, std::iter::once(&secret));
+            let users: Vec<&str> = found.iter().map(|c| c.auth.username.as_str()).collect();
+            assert_eq!(users, expect, "{image}");
+        };
+        check("busybox", &["hub"]);
+        check("library/busybox:1", &["hub"]);
+        check("own/image@sha256:0", &["own"]);
+        check("r.example:5000/a/b:1", &["all"]);
+        check("r.example:5000/team-a/b:1", &["a", "all"]);
+        check("r.example:5000/team-b/b", &["b", "all"]);
+        check("r.example/team-a/b", &[]);
+        check("r1.wild.example/x/y", &["x", "wild"]);
+        check("wild.example/x", &[]);
+        check("a.b.wild.example/x", &[]);
+        check("quay.io/a/b", &[]);
+    }
+
+    #[test]
+    fn names_without_tags() {
+        let check = |image: &str, expect: &str| assert_eq!(repository(image), expect);
+        check("a", "a");
+        check("a:1", "a");
+        check("r:5000/a", "r:5000/a");
+        check("r:5000/a:1@sha256:0", "r:5000/a");
+    }
+}

@@ -1,0 +1,78 @@
+//! The registry credentials that every pod of the node has: its `config.json`, and what credential providers return.
+//!
+//! Upstream: `pkg/credentialprovider/config.go`, `pkg/credentialprovider/plugin/plugins.go`.
+
+use std::path::{Path, PathBuf};
+
+use node_core::config::AgentConfig;
+use serde_json::Value;
+
+use super::credential_provider::Provider;
+use super::keyring::Credential;
+use super::{credential_provider, keyring};
+
+const DEFAULT_CONFIG: &str = "/etc/xebec/credential-providers.yaml";
+const DEFAULT_BIN_DIR: &str = "/etc/xebec/credential-providers";
+/// Where a kubelet has it.
+const KUBELETS_FILE: &str = "/var/lib/kubelet/config.json";
+
+pub struct NodeCredentials {
+    /// The first that exists counts.
+    files: [PathBuf; 2],
+    providers: Vec<Provider>,
+}
+
+impl NodeCredentials {
+    /// Pods run also if the providers' configuration is wrong; the check `credential-providers` then says why.
+    pub fn new(config: &AgentConfig) -> NodeCredentials {
+        let options = &config.runtime;
+        let default = Some(Path::new(DEFAULT_CONFIG)).filter(|path| path.exists());
+        let path = options.image_credential_provider_config.as_deref();
+        let bin_dir = options.image_credential_provider_bin_dir.as_deref();
+        let providers = path.or(default).and_then(|path| {
+            let bin_dir = bin_dir.unwrap_or(Path::new(DEFAULT_BIN_DIR));
+            let providers = credential_provider::load(path, bin_dir);
+            let fix = "correct it, and restart the agent";
+            let check = config.health.check("credential-providers", fix);
+            check.record(&providers);
+            providers.ok()
+        });
+        let own = config.data_dir.join("kubelet/config.json");
+        NodeCredentials {
+            files: [own, KUBELETS_FILE.into()],
+            providers: providers.unwrap_or_default(),
+        }
+    }
+
+    /// The credentials for an image, the most specific first, and the names of the providers that failed.
+    pub(super) async fn lookup(&self, image: &str) -> (Vec<Credential>, Vec<String>) {
+        let (mut all, mut failed) = (self.read_file(), Vec::new());
+        let repository = keyring::full_name(image);
+        for provider in &self.providers {
+            match provider.provide(&repository).await {
+                Ok(entries) => all.extend(entries),
+                Err(error) => {
+                    let provider = provider.name();
+                    tracing::warn!(provider, image, %error, "a credential provider failed");
+                    failed.push(provider.to_owned());
+                }
+            }
+        }
+        (keyring::matching(image, all), failed)
+    }
+
+    fn read_file(&self) -> Vec<(String, Credential)> {
+        let Some(path) = self.files.iter().find(|path| path.exists()) else {
+            return Vec::new();
+        };
+        let text = text_file::read(path).unwrap_or_default();
+        let config: Value = serde_json::from_str(&text).unwrap_or_default();
+        let mut entries = keyring::entries(&config["auths"], "").unwrap_or_default();
+        // `docker login` leaves empty entries if it keeps the passwords elsewhere.
+        entries.retain(|(_, credential)| !credential.auth.password.is_empty());
+        if entries.is_empty() {
+            tracing::warn!(path = %path.display(), "the file is no JSON with passwords under \"auths\"");
+        }
+        entries
+    }
+}

@@ -1,0 +1,290 @@
+//! Ensures that an image is on the node according to its pull policy, with backoff between failures.
+//!
+//! Upstream: `pkg/kubelet/images/image_manager.go`.
+
+mod records;
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use jiff::Timestamp;
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::jiff;
+use node_core::backoff::Backoff;
+use node_core::error::aggregate;
+use node_core::events::Recorder;
+use node_core::objects::Sources;
+use node_core::waiting::Waiting;
+
+use crate::cri::{Cri, describe};
+use crate::images::keyring;
+use crate::images::keyring::Credential;
+use crate::images::node_credentials::NodeCredentials;
+pub use records::PullRecords;
+
+/// An image that cannot be had now, as the container's waiting state shows it.
+#[derive(Debug)]
+pub struct PullError {
+    pub waiting: Waiting,
+    /// When to try again.
+    pub retry_at: Option<Timestamp>,
+}
+
+/// Why a pull failed, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum PullFailure {
+    #[error("Failed to record image pull intent for container image \"{image}\": {source}")]
+    Intent {
+        image: String,
+        source: std::io::Error,
+    },
+    /// One error for each credential that was tried.
+    #[error("{}", aggregate(.0))]
+    Attempts(Vec<AttemptError>),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    /// The pod's owner may read this, and the plugin's own words are for the node's.
+    #[error("the credential provider {0} failed: see the node's log")]
+    Provider(String),
+    #[error("image not found after pulling")]
+    NotFound,
+    #[error("{}", describe(.0))]
+    Runtime(tonic::Status),
+}
+
+/// Failed pulls of one pod, by image.
+#[derive(Default)]
+pub struct PullBackoff {
+    failures: HashMap<String, (Backoff, Timestamp, String)>,
+}
+
+/// An image to pull, with its pull policy.
+#[derive(Debug, Clone, Copy)]
+pub struct ImageRequest<'a> {
+    pub image: &'a str,
+    /// Empty for what follows from the image's tag.
+    pub policy: &'a str,
+    /// Whose image it is, for events; None for a volume's.
+    pub container: Option<&'a str>,
+}
+
+impl<'a> ImageRequest<'a> {
+    pub fn by_container(container: &'a Container) -> ImageRequest<'a> {
+        ImageRequest {
+            image: container.image.as_deref().unwrap_or_default(),
+            policy: container.image_pull_policy.as_deref().unwrap_or_default(),
+            container: Some(&container.name),
+        }
+    }
+
+    fn policy(&self) -> &str {
+        let name = self.image.rsplit('/').next().unwrap_or(self.image);
+        let latest = !self.image.contains('@')
+            && name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
+        match self.policy {
+            "" if latest => "Always",
+            "" => "IfNotPresent",
+            policy => policy,
+        }
+    }
+}
+
+fn waiting(reason: &str, message: String) -> Waiting {
+    Waiting {
+        reason: reason.into(),
+        message,
+    }
+}
+
+/// One attempt to have an image.
+pub struct Pull<'a> {
+    pub cri: &'a Cri,
+    pub recorder: &'a Recorder,
+    pub records: &'a PullRecords,
+    pub node_credentials: &'a NodeCredentials,
+    pub pod: &'a Pod,
+    pub image_request: ImageRequest<'a>,
+    pub sources: &'a Sources,
+    pub sandbox: cri::PodSandboxConfig,
+}
+
+impl Pull<'_> {
+    /// The image on this node, pulled if the policy says so.
+    pub async fn ensure(self, backoff: &mut PullBackoff) -> Result<cri::Image, PullError> {
+        let (image, name) = (self.image_request.image, self.image_request.container);
+        let present = self.cri.image_status(image).await.map_err(|status| {
+            let message = format!("Failed to inspect image \"{image}\": {}", status.message());
+            self.recorder
+                .warning(self.pod, name, "InspectFailed", &message);
+            PullError {
+                waiting: waiting("ImageInspectError", message),
+                retry_at: None,
+            }
+        })?;
+        let policy = self.image_request.policy();
+        let credentials = self.credentials(image);
+        let usable = present
+            .filter(|found| policy != "Always" && self.records.allows(image, found, &credentials));
+        match usable {
+            Some(found) => {
+                let message = format!(
+                    "Container image \"{image}\" already present on machine and can be accessed by the pod"
+                );
+                self.recorder.normal(self.pod, name, "Pulled", message);
+                Ok(found)
+            }
+            // The same for an image that is here for others: nobody learns of it.
+            None if policy == "Never" => {
+                let message =
+                    format!("Container image \"{image}\" is not present with pull policy of Never");
+                self.recorder
+                    .warning(self.pod, name, "ErrImageNeverPull", &message);
+                Err(PullError {
+                    waiting: waiting("ErrImageNeverPull", message),
+                    retry_at: None,
+                })
+            }
+            None => self.pull(image, &credentials, backoff).await,
+        }
+    }
+
+    /// What the pod may show to the image's registry.
+    fn credentials(&self, image: &str) -> Vec<Credential> {
+        let pull_secrets = self
+            .pod
+            .spec
+            .iter()
+            .flat_map(|s| s.image_pull_secrets.iter().flatten());
+        let secrets = pull_secrets
+            .filter_map(|r| self.sources.secrets.get(&r.name))
+            .map(|s| s.as_ref());
+        keyring::credentials(image, secrets)
+    }
+
+    async fn pull(
+        self,
+        image: &str,
+        credentials: &[Credential],
+        backoff: &mut PullBackoff,
+    ) -> Result<cri::Image, PullError> {
+        let name = self.image_request.container;
+        let now = Timestamp::now();
+        if let Some((b, failed_at, why)) = backoff.failures.get(image)
+            && let Some(until) = b.until(*failed_at, now)
+        {
+            let message = format!("Back-off pulling image \"{image}\"");
+            self.recorder.normal(self.pod, name, "BackOff", &message);
+            let full = format!("{message}: ErrImagePull: {why}");
+            return Err(PullError {
+                waiting: waiting("ImagePullBackOff", full),
+                retry_at: Some(until),
+            });
+        }
+        self.recorder.normal(
+            self.pod,
+            name,
+            "Pulling",
+            format!("Pulling image \"{image}\""),
+        );
+        let started = Instant::now();
+        let pulled = self.pull_with(image, credentials).await;
+        match pulled {
+            Ok(found) => {
+                backoff.failures.remove(image);
+                let took = format!("{:.3}s", started.elapsed().as_secs_f64());
+                let message = format!(
+                    "Successfully pulled image \"{image}\" in {took} ({took} including waiting). Image size: {} bytes.",
+                    found.size
+                );
+                self.recorder.normal(self.pod, name, "Pulled", message);
+                Ok(found)
+            }
+            Err(error) => Err(self.failed(image, error.to_string(), backoff)),
+        }
+    }
+
+    /// Tries each credential, the pod's before the node's, until the registry accepts one.
+    async fn pull_with(
+        &self,
+        image: &str,
+        credentials: &[Credential],
+    ) -> Result<cri::Image, PullFailure> {
+        let unrecorded = |source| PullFailure::Intent {
+            image: image.into(),
+            source,
+        };
+        let intent = self.records.begin(image).map_err(unrecorded)?;
+        let (of_node, failed_providers) = self.node_credentials.lookup(image).await;
+        let mut candidates: Vec<_> = credentials.iter().chain(&of_node).map(Some).collect();
+        if candidates.is_empty() {
+            candidates.push(None);
+        }
+        let mut errors = Vec::from_iter(failed_providers.into_iter().map(AttemptError::Provider));
+        for credential in candidates {
+            let auth = credential.map(|c| c.auth.clone());
+            let pulled = match self.cri.pull_image(image, auth, self.sandbox.clone()).await {
+                Ok(reference) => self.cri.image_status(&reference).await,
+                Err(status) => Err(status),
+            };
+            match pulled {
+                Ok(Some(found)) => {
+                    // Every pod has the node's credentials.
+                    intent.pulled(&found, credential.filter(|c| credentials.contains(c)));
+                    return Ok(found);
+                }
+                Ok(None) => errors.push(AttemptError::NotFound),
+                Err(status) => errors.push(AttemptError::Runtime(status)),
+            }
+        }
+        Err(PullFailure::Attempts(errors))
+    }
+
+    fn failed(&self, image: &str, why: String, backoff: &mut PullBackoff) -> PullError {
+        let now = Timestamp::now();
+        let name = self.image_request.container;
+        self.recorder.warning(
+            self.pod,
+            name,
+            "Failed",
+            format!("Failed to pull image \"{image}\": {why}"),
+        );
+        let previous = backoff.failures.get(image).map(|(b, ..)| *b);
+        let next = Backoff::next(previous, now, now);
+        backoff
+            .failures
+            .insert(image.to_string(), (next, now, why.clone()));
+        PullError {
+            waiting: waiting("ErrImagePull", why),
+            retry_at: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policy_follows_the_tag() {
+        let check = |image: &str, expect: &str| {
+            let container = Container {
+                image: Some(image.into()),
+                ..Default::default()
+            };
+            assert_eq!(
+                ImageRequest::by_container(&container).policy(),
+                expect,
+                "{image}"
+            );
+        };
+        check("a", "Always");
+        check("a:latest", "Always");
+        check("a:1", "IfNotPresent");
+        check("r:5000/a", "Always");
+        check("r:5000/a:1", "IfNotPresent");
+        check("a@sha256:0", "IfNotPresent");
+    }
+}

@@ -1,0 +1,229 @@
+//! Plugins register by a socket in a directory of this node (the kubelet's plugin registration, version 1), and are here as long as
+//! that socket is. What a plugin is for is known only to the handler of its type.
+//!
+//! Upstream: `pkg/kubelet/pluginmanager`.
+
+mod authority;
+pub mod socket;
+
+use std::collections::HashMap;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use node_core::dir_watch::DirWatch;
+use rustix::fs::inotify::WatchFlags;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Status;
+use tonic::transport::Channel;
+use xebec_proto::pluginregistration as pb;
+use xebec_proto::pluginregistration::registration_client::RegistrationClient;
+
+use crate::cri::describe;
+
+/// How long a plugin may take for `GetInfo`, and for `NotifyRegistrationStatus`.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Waits between tries to reach a plugin, doubled up to the last.
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+const LAST_RETRY: Duration = Duration::from_secs(120);
+
+/// What a plugin says of itself.
+pub struct PluginInfo {
+    pub name: String,
+    /// The socket for its work, by the path that the plugin knows.
+    pub endpoint: String,
+    pub versions: Vec<String>,
+}
+
+/// Takes the plugins of one type.
+#[async_trait]
+pub trait Handler: Send + Sync {
+    /// `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
+    fn plugin_type(&self) -> &'static str;
+
+    async fn register(
+        self: Arc<Self>,
+        plugin: PluginInfo,
+    ) -> Result<Box<dyn Registered>, HandlerError>;
+}
+
+/// A plugin that a handler has taken.
+#[async_trait]
+pub trait Registered: Send + Sync {
+    /// Runs until the socket is gone. If it returns before, the plugin is deregistered and asked to register again.
+    async fn run(&self);
+
+    /// Not called when only the agent ends: what the cluster knows of the plugin stays.
+    async fn deregister(&self);
+}
+
+/// Why a handler does not take a plugin.
+#[derive(Debug, thiserror::Error)]
+pub enum HandlerError {
+    #[error("plugin validation failed with err: {0}")]
+    Validation(Box<dyn std::error::Error + Send + Sync>),
+    #[error("plugin registration failed with err: {0}")]
+    Registration(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Why a plugin is not registered. What the plugin is notified of is in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+enum RegistrationError {
+    #[error("{}", describe(.0))]
+    Rpc(#[source] Box<Status>),
+    #[error("{0} timed out")]
+    Timeout(&'static str),
+    #[error("RegisterPlugin error -- no handler registered for plugin type: {kind} at socket {}", socket.display())]
+    UnknownType { kind: String, socket: PathBuf },
+    #[error("RegisterPlugin error -- {0}")]
+    Handler(#[from] HandlerError),
+}
+
+impl From<Status> for RegistrationError {
+    fn from(status: Status) -> Self {
+        Self::Rpc(Box::new(status))
+    }
+}
+
+/// A socket that was not replaced by another one: its inode and when that was made.
+type Identity = (u64, i64, i64);
+
+/// The registration directory, and who takes what appears in it.
+#[derive(Clone)]
+pub struct PluginManager {
+    pub directory: PathBuf,
+    pub handlers: Vec<Arc<dyn Handler>>,
+}
+
+impl PluginManager {
+    /// Watches the sockets until `stop`. Returns before if the directory cannot be watched.
+    pub async fn run(self, stop: CancellationToken) {
+        if let Err(error) = self.watch(&stop).await {
+            tracing::warn!(%error, path = %self.directory.display(), "failed to watch the plugin registration directory");
+        }
+    }
+
+    async fn watch(&self, stop: &CancellationToken) -> std::io::Result<()> {
+        let events =
+            WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVED_TO | WatchFlags::MOVED_FROM;
+        let watch = DirWatch::new(&self.directory, events)?;
+        let mut known: HashMap<PathBuf, (Identity, DropGuard)> = HashMap::new();
+        loop {
+            let found = sockets(&self.directory);
+            known.retain(|path, (identity, _)| found.get(path) == Some(identity));
+            for (path, identity) in found {
+                known.entry(path.clone()).or_insert_with(|| {
+                    let gone = CancellationToken::new();
+                    let plugin = self.clone().run_plugin(path, gone.clone(), stop.clone());
+                    tokio::spawn(stop.clone().run_until_cancelled_owned(plugin));
+                    (identity, gone.drop_guard())
+                });
+            }
+            tokio::select! {
+                changes = watch.changes() => changes?,
+                () = stop.cancelled() => return Ok(()),
+            };
+        }
+    }
+
+    /// Registers the plugin, and deregisters it when its socket is gone.
+    async fn run_plugin(self, socket: PathBuf, gone: CancellationToken, stop: CancellationToken) {
+        let mut wait = FIRST_RETRY;
+        while !gone.is_cancelled() {
+            // Not cancelled halfway: that could leave a plugin registered that nobody deregisters.
+            match self.register(&socket).await {
+                Ok(plugin) => {
+                    gone.run_until_cancelled(plugin.run()).await;
+                    if !stop.is_cancelled() {
+                        plugin.deregister().await;
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, socket = %socket.display(), "plugin registration failed");
+                }
+            }
+            gone.run_until_cancelled(tokio::time::sleep(wait)).await;
+            wait = (wait * 2).min(LAST_RETRY);
+        }
+    }
+
+    async fn register(&self, socket: &Path) -> Result<Box<dyn Registered>, RegistrationError> {
+        let mut client = RegistrationClient::new(socket::connect(socket).await?);
+        let info = timeout(REGISTRATION_TIMEOUT, client.get_info(pb::InfoRequest {})).await;
+        let info = info.map_err(|_| RegistrationError::Timeout("GetInfo"))??;
+        let registered = self.call_handler(socket, info.into_inner()).await;
+        let error = registered.as_ref().err().map(ToString::to_string);
+        let notified = notify(&mut client, error.unwrap_or_default()).await;
+        let plugin = registered?;
+        if let Err(error) = notified {
+            plugin.deregister().await;
+            return Err(error);
+        }
+        Ok(plugin)
+    }
+
+    async fn call_handler(
+        &self,
+        socket: &Path,
+        info: pb::PluginInfo,
+    ) -> Result<Box<dyn Registered>, RegistrationError> {
+        let kind = info.r#type;
+        let Some(handler) = self.handlers.iter().find(|h| h.plugin_type() == kind) else {
+            let socket = socket.into();
+            return Err(RegistrationError::UnknownType { kind, socket });
+        };
+        let endpoint = Some(info.endpoint).filter(|endpoint| !endpoint.is_empty());
+        let plugin = PluginInfo {
+            name: info.name,
+            endpoint: endpoint.unwrap_or_else(|| socket.display().to_string()),
+            versions: info.supported_versions,
+        };
+        Ok(handler.clone().register(plugin).await?)
+    }
+}
+
+/// The sockets in a directory that are not hidden.
+pub fn sockets(directory: &Path) -> HashMap<PathBuf, Identity> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let seen = entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    let sockets = seen.filter_map(|entry| {
+        let about = entry.metadata().ok()?;
+        let identity = (about.ino(), about.ctime(), about.ctime_nsec());
+        let is_socket = about.file_type().is_socket();
+        is_socket.then(|| (entry.path(), identity))
+    });
+    sockets.collect()
+}
+
+async fn notify(
+    client: &mut RegistrationClient<Channel>,
+    error: String,
+) -> Result<(), RegistrationError> {
+    let status = pb::RegistrationStatus {
+        plugin_registered: error.is_empty(),
+        error,
+    };
+    let notified = client.notify_registration_status(status);
+    let notified = timeout(REGISTRATION_TIMEOUT, notified).await;
+    notified.map_err(|_| RegistrationError::Timeout("NotifyRegistrationStatus"))??;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_sockets_in_sight_are_plugins() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let at = |name: &str| directory.path().join(name);
+        std::fs::write(at("file"), "").expect("written");
+        let bind = |name: &str| std::os::unix::net::UnixListener::bind(at(name)).expect("bound");
+        let (_hidden, _plugin) = (bind(".hidden.sock"), bind("plugin.sock"));
+        let found: Vec<_> = sockets(directory.path()).into_keys().collect();
+        assert_eq!(found, [at("plugin.sock")]);
+    }
+}

@@ -1,0 +1,36 @@
+//! Parses YAML that holds passwords. The parser's own errors quote the text, so they must reach no log and no health check.
+
+use serde::de::DeserializeOwned;
+
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}, column {column}: {what}")]
+pub struct YamlError {
+    line: u64,
+    column: u64,
+    what: String,
+}
+
+pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
+    serde_saphyr::from_str(text).map_err(|error| {
+        let place = error.location();
+        let what = about_field(&error.without_snippet().to_string());
+        YamlError {
+            line: place.map_or(1, |place| place.line()),
+            column: place.map_or(1, |place| place.column()),
+            what: what.unwrap_or_else(|| "invalid YAML, or a value of the wrong type".into()),
+        }
+    })
+}
+
+/// The part of a message that names a field, unless that may be more than a name, as after a missing space.
+fn about_field(message: &str) -> Option<String> {
+    ["unknown field", "missing field"].iter().find_map(|what| {
+        let (_, rest) = message.split_once(&format!("{what} `"))?;
+        let (name, _) = rest.split_once('`')?;
+        let is_name = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+        Some(match is_name {
+            true => format!("{what} `{name}`"),
+            false => (*what).to_owned(),
+        })
+    })
+}

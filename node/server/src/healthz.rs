@@ -1,0 +1,80 @@
+//! The agent's `/healthz`: every check with its cause and fix. On loopback it is plain HTTP, for the node's own supervisor.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use axum::Router;
+use axum::http::{StatusCode, Uri};
+use axum::routing::get;
+use health::{Check, Health};
+use node_core::error::AgentError;
+use node_io::connections;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+/// The check that fails until the agent runs pods, and says what it waits for.
+pub const STARTUP: &str = "startup";
+
+/// Where a starting agent says what it waits for.
+pub fn startup_check(health: &Health) -> Check {
+    health.check(STARTUP, "wait, or fix what the other checks report")
+}
+
+/// Serves `/healthz` on loopback until `stop`; nothing for port 0.
+///
+/// # Errors
+/// The port is taken.
+pub async fn serve_healthz(
+    port: u16,
+    health: Health,
+    stop: CancellationToken,
+) -> Result<JoinHandle<()>, AgentError> {
+    startup_check(&health).pending("the agent is starting");
+    if port == 0 {
+        return Ok(tokio::spawn(async {}));
+    }
+    let listener = connections::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
+    let handler = async move |uri: Uri| respond(&health, &uri);
+    let router = Router::new().route("/healthz", get(handler));
+    Ok(tokio::spawn(connections::serve(listener, router, stop)))
+}
+
+/// `ok`, or a line for each check that fails. With `?verbose` also a line for each that passes.
+pub fn respond(health: &Health, uri: &Uri) -> (StatusCode, String) {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let verbose = parameters.any(|parameter| parameter.split('=').next() == Some("verbose"));
+    let checks = health.checks();
+    let lines = checks.iter().filter_map(|(name, problem)| match problem {
+        Some(problem) => Some(format!("[-]{problem}\n")),
+        None => verbose.then(|| format!("[+]{name} ok\n")),
+    });
+    let text: String = lines.collect();
+    if checks.iter().any(|(_, problem)| problem.is_some()) {
+        (StatusCode::INTERNAL_SERVER_ERROR, text)
+    } else if verbose {
+        (StatusCode::OK, text + "healthz check passed\n")
+    } else {
+        (StatusCode::OK, "ok".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_are_always_listed_and_passes_on_request() {
+        let health = Health::default();
+        let ask = |uri| {
+            let (code, text) = respond(&health, &Uri::from_static(uri));
+            format!("{} {text}", code.as_u16())
+        };
+        let (disk, _dns) = (health.check("disk", "free some"), health.check("dns", ""));
+        assert_eq!(ask("/healthz"), "200 ok");
+        disk.fail("full");
+        assert_eq!(ask("/healthz"), "500 [-]disk: full. Fix: free some\n");
+        let verbose = "500 [-]disk: full. Fix: free some\n[+]dns ok\n";
+        assert_eq!(ask("/healthz?verbose"), verbose);
+    }
+}

@@ -1,0 +1,5 @@
+//! What the node serves: the kubelet's API, `/healthz`, and the tunnels to masters.
+
+pub mod healthz;
+pub mod server;
+pub mod tunnel;

@@ -1,0 +1,153 @@
+//! Every route of the agent's API, one row each, and the guard before them all.
+//!
+//! Upstream: `pkg/kubelet/server/server.go`.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, Uri};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::{MethodRouter, get, post};
+use futures::FutureExt;
+
+use super::auth::Access;
+use super::{
+    Context, auth, configz, error_response, exec, logs, metrics, node_logs, pods, run, stats,
+    tunnel, volumes,
+};
+
+/// A path and its handler.
+pub(super) type Route<S> = (&'static str, MethodRouter<S>);
+
+/// The routes that only read. They are open to everybody on the read-only port.
+pub(super) fn readable() -> Vec<Route<Context>> {
+    vec![
+        ("/healthz", get(healthz)),
+        ("/pods", get(pods::desired)),
+        ("/pods/", get(pods::desired)),
+        ("/stats/summary", get(stats::summary)),
+        ("/metrics", get(metrics::metrics)),
+        ("/metrics/resource", get(metrics::resource)),
+        ("/metrics/cadvisor", get(metrics::cadvisor)),
+        ("/metrics/probes", get(metrics::probes)),
+        ("/metrics/slis", get(metrics::slis)),
+    ]
+}
+
+async fn healthz(State(context): State<Context>, uri: Uri) -> (StatusCode, String) {
+    crate::healthz::respond(&context.deps.config.health, &uri)
+}
+
+/// The routes that reach into pods or expose sensitive data.
+fn guarded_only() -> Vec<Route<Context>> {
+    vec![
+        ("/configz", get(configz::handle)),
+        ("/logs", get(node_logs::handle)),
+        ("/logs/", get(node_logs::handle)),
+        ("/logs/{*path}", get(node_logs::handle)),
+        ("/runningpods", get(pods::running)),
+        ("/runningpods/", get(pods::running)),
+        (
+            "/containerLogs/{namespace}/{pod}/{container}",
+            get(logs::handle),
+        ),
+        (
+            "/exec/{namespace}/{pod}/{container}",
+            get(exec::exec).post(exec::exec),
+        ),
+        (
+            "/exec/{namespace}/{pod}/{uid}/{container}",
+            get(exec::exec_with_uid).post(exec::exec_with_uid),
+        ),
+        (
+            "/attach/{namespace}/{pod}/{container}",
+            get(exec::attach).post(exec::attach),
+        ),
+        (
+            "/portForward/{namespace}/{pod}",
+            get(tunnel::port_forward).post(tunnel::port_forward),
+        ),
+        ("/run/{namespace}/{pod}/{container}", post(run::handle)),
+        ("/volumes/{call}", post(volumes::handle)),
+    ]
+}
+
+/// The kubelet's paths and methods. Whom a path is open to is decided by its beginning, in `auth`.
+pub(super) fn table() -> Vec<Route<Context>> {
+    readable().into_iter().chain(guarded_only()).collect()
+}
+
+/// Paths that the read-only port knows and does not serve, in the kubelet's words.
+const DISABLED: [&str; 8] = [
+    "/run/",
+    "/exec/",
+    "/attach/",
+    "/portForward/",
+    "/containerLogs/",
+    "/runningpods",
+    "/debug/pprof/",
+    "/logs",
+];
+
+/// The routes of the read-only port, which asks nobody who they are.
+pub(super) fn read_only<S>(routes: Vec<Route<S>>) -> Router<S>
+where
+    S: Clone + Send + Sync + 'static,
+{
+    let add = |router: Router<S>, (path, methods)| router.route(path, methods);
+    let router = routes.into_iter().fold(Router::new(), add);
+    router
+        .fallback(|uri: Uri| async move {
+            let begins = |prefix: &&str| uri.path().starts_with(*prefix);
+            match DISABLED.iter().any(begins) {
+                true => error_response(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "Debug endpoints are disabled.\n",
+                ),
+                false => error_response(StatusCode::NOT_FOUND, "404 page not found\n"),
+            }
+        })
+        .layer(from_fn(catch_panic))
+}
+
+/// The routes of cAdvisor's port.
+pub(super) fn cadvisor() -> Router<Context> {
+    read_only(vec![
+        ("/healthz", get(healthz)),
+        ("/metrics", get(metrics::cadvisor)),
+    ])
+}
+
+/// The routes behind the guard: nothing is answered, not even that a path does not exist, before it is known who asks and what the
+/// cluster lets them do. A handler that panics costs its own request and no other.
+pub(super) fn guarded<S>(routes: Vec<Route<S>>, access: Arc<Access>) -> Router<S>
+where
+    S: Clone + Send + Sync + 'static,
+{
+    let add = |router: Router<S>, (path, methods)| router.route(path, methods);
+    let router = routes.into_iter().fold(Router::new(), add);
+    router
+        .layer(from_fn_with_state(access, auth::require))
+        .layer(from_fn(catch_panic))
+}
+
+async fn catch_panic(request: Request, next: Next) -> Response {
+    let path = request.uri().path().to_string();
+    match AssertUnwindSafe(next.run(request)).catch_unwind().await {
+        Ok(response) => response,
+        Err(_) => {
+            tracing::error!(path, "a handler of the kubelet API panicked");
+            error_response(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "internal error in the node agent; see its log",
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "routes_tests.rs"]
+mod tests;

@@ -1,0 +1,97 @@
+//! `/volumes/…`: the leader has the local volumes of this node made, grown and deleted. The calls are those of CSI's controller
+//! service, in JSON.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use node_volumes::{LocalVolumes, ProvisionedVolume, VolumeRequest};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tonic::{Code, Status};
+
+use super::Context;
+
+/// What every call names, and what some say besides.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Call {
+    handle: String,
+    /// How large the volume shall be.
+    bytes: u64,
+    fs_type: String,
+    block: bool,
+    claim: String,
+}
+
+/// Handles `POST /volumes/{create,expand,delete}`.
+pub(super) async fn handle(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> Response {
+    let call = serde_json::from_slice(&body)
+        .map_err(|error| Status::invalid_argument(format!("invalid request body: {error}")));
+    let result = match call {
+        Ok(call) => execute(&context.deps.local_volumes, &name, call).await,
+        Err(status) => Err(status),
+    };
+    match result {
+        Ok(execute) => Json(execute).into_response(),
+        Err(status) => rejection(&status),
+    }
+}
+
+async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value, Status> {
+    let made = match name {
+        "create" => {
+            let volume_request = VolumeRequest {
+                handle: call.handle,
+                bytes: call.bytes,
+                fs_type: call.fs_type,
+                block: call.block,
+                claim: call.claim,
+            };
+            volumes.create(volume_request).await?
+        }
+        "expand" => volumes.expand(&call.handle, call.bytes).await?,
+        "delete" => {
+            volumes.delete(&call.handle).await?;
+            return Ok(json!({}));
+        }
+        other => return Err(Status::unimplemented(format!("no call {other:?}"))),
+    };
+    let ProvisionedVolume {
+        bytes,
+        fs_type,
+        path,
+        ready,
+    } = made;
+    Ok(
+        json!({"bytes": bytes, "fsType": fs_type, "path": path.display().to_string(), "ready": ready}),
+    )
+}
+
+/// A `Status` of the API, so that what stands between passes it on as it is; the reason is the error's code in CSI.
+fn rejection(status: &Status) -> Response {
+    let code = match status.code() {
+        Code::InvalidArgument => StatusCode::BAD_REQUEST,
+        Code::FailedPrecondition => StatusCode::CONFLICT,
+        // Not 404: that is what an agent without this route returns.
+        Code::NotFound => StatusCode::GONE,
+        Code::Unimplemented => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    let body = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "reason": format!("{:?}", status.code()),
+        "message": status.message(),
+        "code": code.as_u16(),
+    });
+    (code, Json(body)).into_response()
+}

@@ -1,0 +1,174 @@
+//! The connections that this agent keeps to the masters: through them a master reaches what runs here, also where its own
+//! network does not lead.
+//!
+//! Each begins as a request to the API, under the node's certificate, and is then HTTP/2 with the roles turned round: the
+//! master asks to be connected with an address, the agent connects (`serve_tunnel`), if something of its own is there (`targets`).
+
+mod connect;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::header::{CONNECTION, HOST, UPGRADE};
+use http::{Request, StatusCode, Uri};
+use http_body_util::Empty;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use node_core::api::Servers;
+use node_core::config::AgentConfig;
+use node_core::tls;
+use node_pods::tunnel_targets::TunnelTargets;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+
+const PATH: &str = "/xebec/tunnel";
+/// What both sides call the protocol in `Upgrade`.
+const PROTOCOL: &str = "xebec-tunnel";
+/// How long a master may take to take the tunnel, from the first packet on.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// When the next tunnel is opened in place of one that works: the master authenticates it by the certificate that was current when it
+/// opened.
+const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// The wait after a first failure, doubled with each further one,
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// up to this.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// The wait when a master knows no tunnels: an older version, until it is replaced.
+const UNSUPPORTED_BACKOFF: Duration = Duration::from_secs(60);
+
+/// What a tunnel needs from the rest of the agent.
+pub struct Dependencies {
+    pub config: Arc<AgentConfig>,
+    pub tunnel_targets: Arc<TunnelTargets>,
+}
+
+/// Why there is no tunnel.
+#[derive(Debug, thiserror::Error)]
+enum OpenError {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("the master responded with {0}")]
+    NotOffered(StatusCode),
+}
+
+impl OpenError {
+    fn unreachable(error: impl std::fmt::Display) -> Self {
+        Self::Unreachable(error.to_string())
+    }
+}
+
+/// Keeps one tunnel to each of the `servers`, until `stop`.
+pub async fn run(deps: Arc<Dependencies>, servers: Servers, stop: CancellationToken) {
+    let mut changes = servers.changes();
+    let mut tunnels = HashMap::new();
+    // Polled here, so that whoever supervises this task sees their panics too.
+    let mut running = FuturesUnordered::new();
+    loop {
+        let urls = servers.urls();
+        tunnels.retain(|url, _| urls.contains(url));
+        for url in urls {
+            tunnels.entry(url).or_insert_with_key(|url| {
+                let unlisted = CancellationToken::new();
+                let run = run_one(deps.clone(), url.clone(), unlisted.clone(), stop.clone());
+                running.push(run);
+                unlisted.drop_guard()
+            });
+        }
+        tokio::select! {
+            Some(()) = running.next() => {}
+            changed = changes.changed() => if changed.is_err() { return },
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// Opens a tunnel to one server again and again, until `unlisted` is cancelled. An open one is left to the master.
+async fn run_one(
+    deps: Arc<Dependencies>,
+    url: String,
+    unlisted: CancellationToken,
+    stop: CancellationToken,
+) {
+    let mut wait = MIN_BACKOFF;
+    while !unlisted.is_cancelled() {
+        let opened = timeout(OPEN_TIMEOUT, open(&deps.config, &url)).await;
+        let pause = match opened.unwrap_or_else(|late| Err(OpenError::unreachable(late))) {
+            Ok(stream) => {
+                tracing::debug!(url, "opened a tunnel to the master");
+                let since = Instant::now();
+                let carried =
+                    tokio::spawn(connect::serve_tunnel(stream, deps.clone(), stop.clone()));
+                tokio::select! {
+                    _ = carried => {}
+                    () = sleep(RENEW_PERIOD) => {}
+                }
+                wait = match since.elapsed() > MAX_BACKOFF {
+                    true => MIN_BACKOFF,
+                    false => (wait * 2).min(MAX_BACKOFF),
+                };
+                wait
+            }
+            Err(OpenError::NotOffered(status)) => {
+                tracing::debug!(url, %status, "the master does not support tunnels");
+                UNSUPPORTED_BACKOFF
+            }
+            Err(error) => {
+                tracing::debug!(url, %error, "failed to open a tunnel to the master");
+                wait = (wait * 2).min(MAX_BACKOFF);
+                wait
+            }
+        };
+        // Nodes that lost their master together come back one after the other.
+        let pause = pause.mul_f64(rand::random_range(0.5..1.0));
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = unlisted.cancelled() => {}
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+async fn open(config: &AgentConfig, url: &str) -> Result<Upgraded, OpenError> {
+    let url: Uri = url.parse().map_err(OpenError::unreachable)?;
+    let host = url.host().unwrap_or_default();
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let name = ServerName::try_from(host.to_owned()).map_err(OpenError::unreachable)?;
+    let tls = tls::client_config(&config.server_ca, &config.client_identity);
+    let mut tls = tls.map_err(OpenError::unreachable)?;
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let port = url.port_u16().unwrap_or(443);
+    let stream = TcpStream::connect((host, port)).await;
+    let stream = stream.map_err(OpenError::unreachable)?;
+    stream.set_nodelay(true).map_err(OpenError::unreachable)?;
+    let stream = TlsConnector::from(Arc::new(tls))
+        .connect(name, stream)
+        .await;
+    let stream = TokioIo::new(stream.map_err(OpenError::unreachable)?);
+    let shaken = hyper::client::conn::http1::handshake(stream).await;
+    let (mut sender, connection) = shaken.map_err(OpenError::unreachable)?;
+    tokio::spawn(connection.with_upgrades());
+    let request = Request::post(PATH)
+        .header(HOST, url.authority().map_or("", |a| a.as_str()))
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, PROTOCOL)
+        .body(Empty::<bytes::Bytes>::new())
+        .map_err(OpenError::unreachable)?;
+    let answer = sender.send_request(request).await;
+    let answer = answer.map_err(OpenError::unreachable)?;
+    match answer.status() {
+        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(answer)
+            .await
+            .map_err(OpenError::unreachable),
+        status @ (StatusCode::FORBIDDEN
+        | StatusCode::NOT_FOUND
+        | StatusCode::METHOD_NOT_ALLOWED) => Err(OpenError::NotOffered(status)),
+        // It lives, but is not ready.
+        status => Err(OpenError::unreachable(status)),
+    }
+}

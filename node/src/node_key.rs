@@ -1,0 +1,77 @@
+//! The key by which the cluster tells this machine from another one with the same name (docs/adr/0065-a-node-is-one-machine.md).
+//!
+//! It is made once and stays in the data directory. The Node names its public half, and certificate requests are signed with it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use k8s_openapi::api::core::v1::Node;
+use node_core::error::NameTaken;
+
+/// On Nodes and certificate requests: the public key, in hexadecimal digits.
+pub(crate) const ANNOTATION: &str = "xebec.io/node-key";
+/// On certificate requests: the signature of `spec.request`.
+const SIGNATURE: &str = "xebec.io/node-key-signature";
+const FILE: &str = "node-key";
+
+/// This machine's identity as a node.
+pub struct NodeKey(Ed25519KeyPair);
+
+impl NodeKey {
+    /// Reads the key in `DATA_DIR/agent`, or makes one. A key is never used before it is on the disk.
+    ///
+    /// # Errors
+    /// The file cannot be read, or there is none and it cannot be written.
+    pub fn open(agent_dir: &Path) -> io::Result<Self> {
+        let path = agent_dir.join(FILE);
+        let stored = match std::fs::read(&path) {
+            Ok(text) => hex::decode(text.trim_ascii()).ok(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                let message = format!("cannot read {}: {error}", path.display());
+                return Err(io::Error::new(error.kind(), message));
+            }
+        };
+        let stored = stored.and_then(|seed| <[u8; 32]>::try_from(seed).ok());
+        let seed = stored.unwrap_or_else(rand::random);
+        if stored.is_none() {
+            atomic_file::write_private(&path, hex::encode(seed) + "\n")?;
+        }
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed);
+        pair.map(Self).map_err(io::Error::other)
+    }
+
+    /// The public key of the machine that a Node belongs to. Kubelets and agents before 0.3 name none.
+    pub fn of(node: &Node) -> Option<&str> {
+        let annotations = node.metadata.annotations.as_ref()?;
+        annotations.get(ANNOTATION).map(String::as_str)
+    }
+
+    /// As a Node names it.
+    pub fn public(&self) -> String {
+        hex::encode(self.0.public_key())
+    }
+
+    /// The annotations that prove that a certificate request comes from this machine.
+    pub(crate) fn sign(&self, request: &[u8]) -> BTreeMap<String, String> {
+        BTreeMap::from([
+            (ANNOTATION.to_owned(), self.public()),
+            (SIGNATURE.to_owned(), hex::encode(self.0.sign(request))),
+        ])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_data_directory_keeps_its_key() {
+        let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let public = |directory: &Path| NodeKey::open(directory).unwrap().public();
+        assert_eq!(public(first.path()), public(first.path()));
+        assert_ne!(public(first.path()), public(second.path()));
+    }
+}

@@ -1,0 +1,311 @@
+//! Volumes that drivers have: found behind a pod's claim, attached, staged once on the node, published for each pod, and unpublished.
+//!
+//! Operations on one volume are serialized. What a driver was asked goes on to its end though the pod ends meanwhile, and is recorded
+//! before it begins: so whatever happens, it is known what to unpublish. A driver that hangs holds up the pods that use it, no others.
+//!
+//! Upstream: `pkg/kubelet/volumemanager/reconciler`, `pkg/volume/util/operationexecutor`.
+
+mod attached;
+mod expansion;
+mod policy;
+mod publish;
+mod records;
+mod source;
+mod unpublish;
+mod usage;
+mod volume_data;
+mod volume_to_mount;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolumeClaim, Pod, Secret, SecretReference, Volume,
+};
+use k8s_openapi::api::storage::v1::CSIDriver;
+use k8s_openapi::jiff;
+use kube::Api;
+use kube::runtime::reflector::{ObjectRef, Store};
+use node_core::events::Recorder;
+use node_core::spec;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::driver::{Context, Drivers};
+use super::{Failure, OperationError, Ready, Tokens, blocking, host_path};
+use crate::request::Request;
+use policy::Policy;
+use publish::MountOperation;
+use records::Record;
+use source::Source;
+use usage::UsageCache;
+use volume_data::VolumeData;
+use volume_to_mount::{ResolvedVolume, VolumeToMount, find};
+
+pub(super) use records::Records;
+pub(super) use source::{LOCAL_PATH, NFS};
+pub use usage::Published;
+pub(super) use volume_data::VolumePaths;
+
+/// When a driver that did not do what a running pod asked for is asked again.
+const RETRY: SignedDuration = SignedDuration::from_secs(30);
+
+/// Mounts and unmounts the volumes that drivers provide.
+pub(super) struct Claims {
+    pub(super) client: kube::Client,
+    pub(super) recorder: Recorder,
+    pub(super) tokens: Arc<Tokens>,
+    /// This node's object, as it was last seen.
+    pub(super) node: watch::Receiver<Arc<Node>>,
+    pub(super) drivers: Arc<Drivers>,
+    /// The CSIDriver objects.
+    pub(super) policies: Store<CSIDriver>,
+    pub(super) records: Records,
+    pub(super) locks: VolumeLocks,
+    pub(super) usage_cache: UsageCache,
+}
+
+/// One lock for each volume, held during an operation on it.
+#[derive(Default)]
+pub(super) struct VolumeLocks(Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
+
+impl VolumeLocks {
+    fn of(&self, unique_name: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = self.0.lock();
+        all.retain(|_, lock| Arc::strong_count(lock) > 1);
+        all.entry(unique_name.into()).or_default().clone()
+    }
+}
+
+/// Makes a volume ready that a driver has, or reconciles one that is.
+pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
+    let claims = &request.volumes.claims;
+    let (pod, volume) = (request.pod, request.volume);
+    let claim = spec::claim_name(pod, volume);
+    let claim = claim.and_then(|name| request.sources.claims.get(&name).cloned());
+    let record = claims.records.get(spec::uid(pod), &volume.name);
+    match record.filter(|record| record.volume_data.published) {
+        Some(record) => Ok(claims.reconcile(pod, volume, claim, record).await),
+        None => claims.mount_volume(pod, volume, claim).await,
+    }
+}
+
+impl Claims {
+    /// Whether the pod has the volume of this name.
+    pub(super) fn has(&self, pod_uid: &str, volume: &str) -> bool {
+        let record = self.records.get(pod_uid, volume);
+        record.is_some_and(|record| record.volume_data.published)
+    }
+
+    /// A volume that the pod does not have yet.
+    async fn mount_volume(
+        self: &Arc<Self>,
+        pod: &Pod,
+        volume: &Volume,
+        claim: Option<Arc<PersistentVolumeClaim>>,
+    ) -> Result<Ready, Failure> {
+        let node = self.node.borrow().clone();
+        let to_mount = match find(&self.client, pod, volume, claim, &node).await? {
+            ResolvedVolume::Driver(to_mount) => *to_mount,
+            ResolvedVolume::HostPath(path, read_only) => {
+                return Ok(Ready {
+                    path: blocking(move || host_path::check(&path)).await?,
+                    read_only,
+                    ..Ready::default()
+                });
+            }
+        };
+        let policy = self.policy(&to_mount.source).await?;
+        if to_mount.claim.is_none() && to_mount.source.is_plugin {
+            let allowed = policy.allows_ephemeral(&to_mount.source.driver);
+            let step = "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode";
+            allowed
+                .map_err(|why| to_mount.failed("MountVolume.SetUp", format!("{step}: {why}")))?;
+        }
+        let earlier = self.records.get(spec::uid(pod), &volume.name);
+        let mut record = Record {
+            volume_data: self.volume_data(&to_mount),
+            // What an earlier try may have left is the driver's to clean up, whatever comes of this one.
+            begun: earlier.is_some_and(|record| record.begun),
+            ..Record::default()
+        };
+        let must_attach = policy.attach && to_mount.claim.is_some();
+        if must_attach {
+            record.volume_data.attachment = source::attachment(&to_mount.source, &self.node_name());
+        }
+        let saved = self.records.put(spec::uid(pod), record.clone());
+        saved.map_err(|error| to_mount.failed("MountVolume.SetUp", error))?;
+        let publish_context = if must_attach {
+            self.attached(&record.volume_data).await?
+        } else {
+            Context::new()
+        };
+        let work = MountOperation {
+            claims: self.clone(),
+            pod: pod.clone(),
+            to_mount,
+            policy,
+            publish_context,
+            record,
+        };
+        let record = tokio::spawn(work.run()).await??;
+        Ok(self.ready(pod, &record))
+    }
+
+    /// A volume that the pod has, also if the driver does not do now what it should: a running pod goes on.
+    async fn reconcile(
+        self: &Arc<Self>,
+        pod: &Pod,
+        volume: &Volume,
+        claim: Option<Arc<PersistentVolumeClaim>>,
+        record: Record,
+    ) -> Ready {
+        let now = Timestamp::now();
+        let driver = self
+            .policies
+            .get(&ObjectRef::new(&record.volume_data.driver));
+        let requires_republish = driver.is_some_and(|d| d.spec.requires_republish == Some(true));
+        let expands = claim.as_deref().is_some_and(expansion::is_requested);
+        // What nobody wants any more wakes nobody.
+        let record = Record {
+            refresh_at: record.refresh_at.filter(|_| requires_republish),
+            expand_at: record.expand_at.filter(|_| expands),
+            ..record
+        };
+        let has_come = |at: Option<Timestamp>| at.is_none_or(|at| at <= now);
+        let is_due = requires_republish && has_come(record.refresh_at);
+        let may_expand = expands && has_come(record.expand_at);
+        if !is_due && !may_expand {
+            return self.ready(pod, &record);
+        }
+        match self.renew(pod, volume, claim, &record, is_due).await {
+            Ok(record) => self.ready(pod, &record),
+            Err(failure) => {
+                let error = failure.into_error(&volume.name);
+                self.recorder
+                    .warning(pod, None, error.reason, error.message);
+                let later = Record {
+                    refresh_at: requires_republish.then(|| now + RETRY),
+                    expand_at: expands.then(|| now + RETRY),
+                    ..record
+                };
+                // In memory it is always recorded.
+                let _ = self.records.put(spec::uid(pod), later.clone());
+                self.ready(pod, &later)
+            }
+        }
+    }
+
+    async fn renew(
+        self: &Arc<Self>,
+        pod: &Pod,
+        volume: &Volume,
+        claim: Option<Arc<PersistentVolumeClaim>>,
+        record: &Record,
+        publish: bool,
+    ) -> Result<Record, Failure> {
+        let node = self.node.borrow().clone();
+        let ResolvedVolume::Driver(to_mount) =
+            find(&self.client, pod, volume, claim, &node).await?
+        else {
+            return Ok(record.clone());
+        };
+        let publish_context = match record.volume_data.attachment.as_str() {
+            "" => Context::new(),
+            attachment => {
+                self.attachment(attachment, &record.volume_data.spec_name)
+                    .await?
+            }
+        };
+        let work = MountOperation {
+            claims: self.clone(),
+            pod: pod.clone(),
+            policy: self.policy(&to_mount.source).await?,
+            to_mount: *to_mount,
+            publish_context,
+            record: record.clone(),
+        };
+        tokio::spawn(work.renew(publish)).await?
+    }
+
+    fn ready(&self, pod: &Pod, record: &Record) -> Ready {
+        Ready {
+            path: self
+                .records
+                .paths
+                .target(spec::uid(pod), &record.volume_data),
+            is_device: record.volume_data.block,
+            read_only: record.volume_data.read_only,
+            group: record.volume_data.group,
+            refresh_at: [record.refresh_at, record.expand_at]
+                .into_iter()
+                .flatten()
+                .min(),
+        }
+    }
+
+    fn volume_data(&self, to_mount: &VolumeToMount) -> VolumeData {
+        VolumeData {
+            spec_name: to_mount.spec_name.clone(),
+            handle: to_mount.source.handle.clone(),
+            driver: to_mount.source.driver.clone(),
+            volume: to_mount.volume.clone(),
+            claim: to_mount
+                .claim
+                .as_ref()
+                .and_then(|claim| claim.metadata.name.clone())
+                .unwrap_or_default(),
+            block: to_mount.block,
+            read_only: to_mount.read_only,
+            group: to_mount.group,
+            ..VolumeData::default()
+        }
+    }
+
+    fn node_name(&self) -> String {
+        let node = self.node.borrow();
+        node.metadata.name.clone().unwrap_or_default()
+    }
+
+    /// What the driver's object says, once it is known whether there is one.
+    async fn policy(&self, source: &Source) -> Result<Policy, Failure> {
+        if !source.is_plugin {
+            return Ok(Policy::new(None, source));
+        }
+        let known = self.policies.wait_until_ready().await;
+        known.map_err(|_| OperationError::ShuttingDown)?;
+        let object = self.policies.get(&ObjectRef::new(&source.driver));
+        Ok(Policy::new(object.as_deref(), source))
+    }
+
+    /// The data of a secret for a driver; `field` names it in messages.
+    async fn secret(
+        &self,
+        field: &'static str,
+        reference: Option<&SecretReference>,
+    ) -> Result<Context, OperationError> {
+        let Some(reference) = reference else {
+            return Ok(Context::new());
+        };
+        let name = reference.name.as_deref().unwrap_or_default();
+        let namespace = reference.namespace.as_deref().unwrap_or_default();
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        let secret = secrets
+            .get(name)
+            .await
+            .map_err(|error| OperationError::DriverSecret {
+                field,
+                namespace: namespace.into(),
+                name: name.into(),
+                source: Box::new(error),
+            })?;
+        let data = secret.data.unwrap_or_default().into_iter();
+        Ok(data
+            .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+            .collect())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+//! What a CSIDriver object asks of the nodes on which its driver runs, and what holds without one. Pure.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
+use node_core::spec;
+
+use super::source::Source;
+use crate::driver::{AccessMode, Context};
+
+const EPHEMERAL: &str = "Ephemeral";
+const PERSISTENT: &str = "Persistent";
+
+/// Why a driver cannot serve an inline volume, in the kubelet's words.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EphemeralError {
+    #[error("volume mode \"Ephemeral\" not supported by driver {driver} (no CSIDriver object)")]
+    NoDriverObject { driver: String },
+    #[error("volume mode \"Ephemeral\" not supported by driver {driver} (only supports {modes:?})")]
+    Unsupported { driver: String, modes: Vec<String> },
+}
+
+/// Who gives a volume's files to the pod's group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum GroupPolicy {
+    Always,
+    Never,
+    /// Where the volume is written on one node and its file system is named.
+    Guess,
+}
+
+/// The settings of a driver's CSIDriver object, with defaults.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Policy {
+    /// Whether somebody attaches the driver's volumes to nodes.
+    pub(super) attach: bool,
+    /// Whether the driver wants to hear of each pod again and again.
+    pub(super) republish: bool,
+    pub(super) tokens: Vec<TokenRequest>,
+    /// Whether it gets tokens among the secrets, and not in the context.
+    pub(super) tokens_in_secrets: bool,
+    /// Whether it takes an option with the volume's SELinux label.
+    pub(super) selinux_mount: bool,
+    pod_info: bool,
+    group: GroupPolicy,
+    /// None: only those that outlive pods.
+    lifecycles: Option<Vec<String>>,
+}
+
+impl Policy {
+    /// `driver` is the object; it need not exist. Drivers inside the agent have none, and nobody attaches their volumes.
+    pub(super) fn new(driver: Option<&CSIDriver>, source: &Source) -> Policy {
+        let spec = driver.map(|driver| driver.spec.clone());
+        let known = spec.is_some();
+        let spec = spec.unwrap_or_default();
+        Policy {
+            attach: source.is_plugin && spec.attach_required != Some(false),
+            republish: spec.requires_republish == Some(true),
+            tokens: spec.token_requests.unwrap_or_default(),
+            tokens_in_secrets: spec.service_account_token_in_secrets == Some(true),
+            selinux_mount: spec.se_linux_mount == Some(true),
+            pod_info: spec.pod_info_on_mount == Some(true),
+            group: match spec.fs_group_policy.as_deref() {
+                Some("File") => GroupPolicy::Always,
+                Some("None") => GroupPolicy::Never,
+                _ if source.is_plugin => GroupPolicy::Guess,
+                _ if source.is_remote => GroupPolicy::Never,
+                _ => GroupPolicy::Always,
+            },
+            lifecycles: known.then(|| spec.volume_lifecycle_modes.unwrap_or_default()),
+        }
+    }
+
+    /// Why the driver has no volumes that live and end with a pod, if so.
+    pub(super) fn allows_ephemeral(&self, driver: &str) -> Result<(), EphemeralError> {
+        let driver = driver.to_owned();
+        let modes = match &self.lifecycles {
+            None => return Err(EphemeralError::NoDriverObject { driver }),
+            Some(modes) if modes.iter().any(|mode| mode == EPHEMERAL) => return Ok(()),
+            Some(modes) if modes.is_empty() => vec![PERSISTENT.to_owned()],
+            Some(modes) => modes.clone(),
+        };
+        Err(EphemeralError::Unsupported { driver, modes })
+    }
+
+    /// What the driver wants to know of the pod.
+    pub(super) fn pod_info(&self, pod: &Pod, is_ephemeral: bool) -> Context {
+        if !self.pod_info {
+            return Context::new();
+        }
+        let account = pod.spec.as_ref();
+        let account = account.and_then(|s| s.service_account_name.clone());
+        [
+            ("pod.name", spec::name(pod).to_string()),
+            ("pod.namespace", spec::namespace(pod).to_string()),
+            ("pod.uid", spec::uid(pod).to_string()),
+            ("serviceAccount.name", account.unwrap_or_default()),
+            ("ephemeral", is_ephemeral.to_string()),
+        ]
+        .map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value))
+        .into()
+    }
+
+    /// Whether the agent gives the volume's files to the pod's group.
+    pub(super) fn applies_fs_group(&self, fs_type: &str, modes: &[AccessMode]) -> bool {
+        let written_here = || {
+            let one_node = [AccessMode::ReadWriteOnce, AccessMode::ReadWriteOncePod];
+            modes.iter().any(|mode| one_node.contains(mode))
+        };
+        match self.group {
+            GroupPolicy::Always => true,
+            GroupPolicy::Never => false,
+            GroupPolicy::Guess => !fs_type.is_empty() && written_here(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn plugin() -> Source {
+        Source {
+            is_plugin: true,
+            ..Source::default()
+        }
+    }
+
+    fn policy(spec: Value) -> Policy {
+        let driver = json!({"metadata": {"name": "d"}, "spec": spec});
+        let driver: CSIDriver = serde_json::from_value(driver).expect("a driver");
+        Policy::new(Some(&driver), &plugin())
+    }
+
+    #[test]
+    fn the_group_gets_files_as_the_driver_says() {
+        let (once, many) = ([AccessMode::ReadWriteOnce], [AccessMode::ReadWriteMany]);
+        let check = |policy: &Policy, expect: [bool; 3]| {
+            let found = [
+                policy.applies_fs_group("ext4", &once),
+                policy.applies_fs_group("", &once),
+                policy.applies_fs_group("ext4", &many),
+            ];
+            assert_eq!(found, expect, "{policy:?}");
+        };
+        check(&Policy::new(None, &plugin()), [true, false, false]);
+        check(&policy(json!({"fsGroupPolicy": "File"})), [true; 3]);
+        check(&policy(json!({"fsGroupPolicy": "None"})), [false; 3]);
+    }
+
+    #[test]
+    fn volumes_of_pods_need_a_driver_that_says_so() {
+        let check = |policy: Policy, expect: &str| {
+            let found = policy
+                .allows_ephemeral("d")
+                .err()
+                .map(|e| e.to_string())
+                .unwrap_or_default();
+            assert_eq!(found, expect);
+        };
+        let prefix = "volume mode \"Ephemeral\" not supported by driver d";
+        check(
+            Policy::new(None, &plugin()),
+            &format!("{prefix} (no CSIDriver object)"),
+        );
+        check(
+            policy(json!({"volumeLifecycleModes": ["Persistent"]})),
+            &format!("{prefix} (only supports [\"Persistent\"])"),
+        );
+        check(
+            policy(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})),
+            "",
+        );
+    }
+
+    #[test]
+    fn attaching_is_the_rule_for_plugins_only() {
+        assert!(
+            Policy::new(None, &plugin()).attach && !Policy::new(None, &Source::default()).attach
+        );
+        assert!(!policy(json!({"attachRequired": false})).attach);
+    }
+}

@@ -1,0 +1,317 @@
+//! The driver's part in giving a volume to a pod: staging, publishing, the pod's group, and what is to be repeated later.
+//!
+//! Upstream: `pkg/volume/csi/csi_mounter.go`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff;
+use node_core::spec;
+use node_runtime::cri::describe;
+use serde_json::json;
+use tonic::{Code, Status};
+
+use super::policy::Policy;
+use super::records::Record;
+use super::volume_to_mount::VolumeToMount;
+use super::{Claims, expansion};
+use crate::driver::{AccessMode, Capabilities, Context, Driver, Target, VolumeUse};
+use crate::{Failure, OperationError, blocking, ownership, selinux};
+
+/// How often a driver hears of a pod again that wants to, as with the kubelet.
+const REPUBLISH: SignedDuration = SignedDuration::from_mins(1);
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+
+/// The operation that mounts one volume for one pod.
+pub(super) struct MountOperation {
+    pub(super) claims: Arc<Claims>,
+    pub(super) pod: Pod,
+    pub(super) to_mount: VolumeToMount,
+    pub(super) policy: Policy,
+    pub(super) publish_context: Context,
+    pub(super) record: Record,
+}
+
+/// Whether the driver surely does nothing any more. After any other error it may still be at it.
+pub(super) fn is_final(status: &Status) -> bool {
+    !matches!(
+        status.code(),
+        Code::Cancelled
+            | Code::DeadlineExceeded
+            | Code::Unavailable
+            | Code::ResourceExhausted
+            | Code::Aborted
+    )
+}
+
+impl MountOperation {
+    /// The steps as the kubelet's events name them.
+    fn steps(&self) -> (&'static str, &'static str) {
+        if self.to_mount.block {
+            ("MapVolume.SetUpDevice", "MapVolume.MapPodDevice")
+        } else if self.to_mount.claim.is_none() {
+            // Nothing is staged for it.
+            ("MountVolume.SetUp", "MountVolume.SetUp")
+        } else {
+            ("MountVolume.MountDevice", "MountVolume.SetUp")
+        }
+    }
+
+    fn driver(&self, step: &str) -> Result<Arc<dyn Driver>, Failure> {
+        let name = &self.to_mount.source.driver;
+        let driver = self.claims.drivers.get(name);
+        driver.ok_or_else(|| {
+            let who = match step {
+                "MountVolume.SetUp" => "mounter.SetUpAt failed to get CSI client",
+                "MountVolume.MountDevice" => {
+                    "attacher.MountDevice failed to create newCsiDriverClient"
+                }
+                "MapVolume.SetUpDevice" => "blockMapper.SetUpDevice failed to get CSI client",
+                _ => "blockMapper.MapPodDevice failed to get CSI client",
+            };
+            let why = format!(
+                "kubernetes.io/csi: {who}: driver name {name} not found in the list of registered CSI drivers"
+            );
+            self.to_mount.failed(step, why)
+        })
+    }
+
+    /// Gives the volume to the pod.
+    pub(super) async fn run(mut self) -> Result<Record, Failure> {
+        let (staging_step, step) = self.steps();
+        let (name, uid) = (
+            self.record.volume_data.unique_name(),
+            spec::uid(&self.pod).to_string(),
+        );
+        let lock = self.claims.locks.of(&name);
+        let _guard = lock.lock().await;
+        let mut users = self.claims.records.users(&name).into_iter();
+        if self.to_mount.modes == [AccessMode::ReadWriteOncePod] && users.any(|user| user != uid) {
+            let why =
+                "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+            return Err(self.to_mount.failed("MountVolume.SetUp", why));
+        }
+        let driver = self.driver(staging_step)?;
+        let capabilities = driver.capabilities().await;
+        let capabilities =
+            capabilities.map_err(|e| self.to_mount.failed(staging_step, describe(&e)))?;
+        let staging = self.stage(&*driver, capabilities).await?;
+        let begun = self.claims.records.begin(&uid, &mut self.record);
+        if !begun.map_err(|error| self.to_mount.failed(step, error))? {
+            // Nobody else may have the volume now.
+            self.claims.release(name);
+            return Err(OperationError::PodTerminated.into());
+        }
+        self.publish(&*driver, capabilities, staging).await?;
+        self.apply_fs_group(capabilities).await?;
+        let expand_at = self.expand(&*driver, capabilities).await?;
+        self.saved(expand_at)
+    }
+
+    /// Asks the driver again for a volume that the pod has, or expands the volume, or both.
+    pub(super) async fn renew(mut self, publish: bool) -> Result<Record, Failure> {
+        let step = self.steps().1;
+        let lock = self.claims.locks.of(&self.record.volume_data.unique_name());
+        let _guard = lock.lock().await;
+        let uid = spec::uid(&self.pod);
+        let Some(record) = self.claims.records.get(uid, &self.to_mount.volume) else {
+            return Ok(self.record);
+        };
+        self.record = record;
+        let driver = self.driver(step)?;
+        let capabilities = driver.capabilities().await;
+        let capabilities = capabilities.map_err(|e| self.to_mount.failed(step, describe(&e)))?;
+        if publish {
+            let paths = &self.claims.records.paths;
+            let is_staged = capabilities.stage && self.to_mount.claim.is_some();
+            let staging = is_staged.then(|| paths.staging(&self.record.volume_data));
+            self.publish(&*driver, capabilities, staging).await?;
+        }
+        let expand_at = self.expand(&*driver, capabilities).await?;
+        self.saved(expand_at)
+    }
+
+    /// All is done; records it, with the time when the driver wants to be asked again.
+    fn saved(mut self, expand_at: Option<Timestamp>) -> Result<Record, Failure> {
+        self.record.volume_data.published = true;
+        self.record.refresh_at = self.policy.republish.then(|| Timestamp::now() + REPUBLISH);
+        self.record.expand_at = expand_at;
+        let uid = spec::uid(&self.pod);
+        let saved = self.claims.records.put(uid, self.record.clone());
+        saved.map_err(|error| self.to_mount.failed("MountVolume.SetUp", error))?;
+        Ok(self.record)
+    }
+
+    fn group(&self) -> Option<i64> {
+        spec::security_context(&self.pod).and_then(|context| context.fs_group)
+    }
+
+    /// The volume as it is passed to the driver in both steps.
+    fn volume_use(&self, capabilities: Capabilities) -> VolumeUse {
+        let group = self.group().filter(|_| capabilities.mount_group);
+        let mut volume = self.to_mount.volume_use(group);
+        volume.publish_context.clone_from(&self.publish_context);
+        if self.policy.selinux_mount
+            && self.to_mount.modes == [AccessMode::ReadWriteOncePod]
+            && let Some(label) = selinux::label(&self.pod)
+        {
+            volume.add_flag(format!("context=\"{label}\""));
+        }
+        volume
+    }
+
+    /// Has the volume staged on this node, if the driver does that; returns where.
+    async fn stage(
+        &self,
+        driver: &dyn Driver,
+        capabilities: Capabilities,
+    ) -> Result<Option<PathBuf>, Failure> {
+        if !capabilities.stage || self.to_mount.claim.is_none() {
+            return Ok(None);
+        }
+        let step = self.steps().0;
+        let records = &self.claims.records;
+        let staging = records.paths.staging(&self.record.volume_data);
+        let known = records.staged(&self.record.volume_data.unique_name());
+        if known.as_ref().is_some_and(|volume_data| volume_data.staged) {
+            return Ok(Some(staging));
+        }
+        let mut volume = self.volume_use(capabilities);
+        let reference = self.to_mount.source.secrets.stage.as_ref();
+        let secrets = self.claims.secret("NodeStageSecretRef", reference).await;
+        volume.secrets = secrets.map_err(|why| self.to_mount.failed(step, why))?;
+        let mut volume_data = self.record.volume_data.clone();
+        let saved = records.put_staged(volume_data.clone());
+        saved.map_err(|error| self.to_mount.failed(step, error))?;
+        let directory = staging.clone();
+        // What an earlier try has mounted there may hang.
+        let made = blocking(move || std::fs::create_dir_all(directory).map_err(Into::into));
+        made.await.map_err(|why| self.to_mount.failed(step, why))?;
+        if let Err(status) = driver.stage(&volume, &staging).await {
+            // What an earlier try may have left is the driver's to clean up.
+            if known.is_none() && is_final(&status) {
+                let _ = records.remove_staged(&volume_data);
+            }
+            return Err(self.to_mount.failed(step, describe(&status)));
+        }
+        volume_data.staged = true;
+        let saved = records.put_staged(volume_data);
+        saved.map_err(|error| self.to_mount.failed(step, error))?;
+        Ok(Some(staging))
+    }
+
+    async fn publish(
+        &mut self,
+        driver: &dyn Driver,
+        capabilities: Capabilities,
+        staging: Option<PathBuf>,
+    ) -> Result<(), Failure> {
+        let step = self.steps().1;
+        let uid = spec::uid(&self.pod).to_string();
+        let volume = self.published_use(capabilities).await;
+        let volume = volume.map_err(|why| self.to_mount.failed(step, why))?;
+        let target = Target {
+            staging,
+            path: self
+                .claims
+                .records
+                .paths
+                .target(&uid, &self.record.volume_data),
+            read_only: self.to_mount.read_only,
+        };
+        let parent = target.path.parent().map_or(Ok(()), std::fs::create_dir_all);
+        parent.map_err(|error| self.to_mount.failed(step, error))?;
+        let Err(status) = driver.publish(&volume, &target).await else {
+            return Ok(());
+        };
+        // A pod that has the volume keeps it.
+        if !self.record.volume_data.published && is_final(&status) {
+            let _ = self.claims.records.undo(&uid, &mut self.record);
+        }
+        Err(self.to_mount.failed(step, describe(&status)))
+    }
+
+    /// The volume with all that the driver wants to know of the pod.
+    async fn published_use(&self, capabilities: Capabilities) -> Result<VolumeUse, OperationError> {
+        let mut volume = self.volume_use(capabilities);
+        let reference = self.to_mount.source.secrets.publish.as_ref();
+        volume.secrets = self
+            .claims
+            .secret("NodePublishSecretRef", reference)
+            .await?;
+        let is_ephemeral = self.to_mount.claim.is_none();
+        let about_pod = self.policy.pod_info(&self.pod, is_ephemeral);
+        volume.context.extend(about_pod);
+        if self.policy.tokens.is_empty() {
+            return Ok(volume);
+        }
+        let mut tokens = BTreeMap::new();
+        for request in &self.policy.tokens {
+            let (audience, seconds) = (&request.audience, request.expiration_seconds);
+            let token = self
+                .claims
+                .tokens
+                .plain(&self.pod, audience, seconds)
+                .await?;
+            let (text, expires) = token;
+            let token = json!({"token": text, "expirationTimestamp": Time(expires)});
+            tokens.insert(audience.clone(), token);
+        }
+        let into = match self.policy.tokens_in_secrets {
+            true => &mut volume.secrets,
+            false => &mut volume.context,
+        };
+        into.insert(TOKENS.into(), json!(tokens).to_string());
+        Ok(volume)
+    }
+
+    async fn apply_fs_group(&self, capabilities: Capabilities) -> Result<(), Failure> {
+        let to_mount = &self.to_mount;
+        let Some(group) = self.group() else {
+            return Ok(());
+        };
+        if to_mount.block
+            || to_mount.read_only
+            || capabilities.mount_group
+            || !self
+                .policy
+                .applies_fs_group(&to_mount.source.fs_type, &to_mount.modes)
+        {
+            return Ok(());
+        }
+        let context = spec::security_context(&self.pod);
+        let policy = context.and_then(|c| c.fs_group_change_policy.as_deref());
+        let only_if_needed = policy == Some("OnRootMismatch");
+        let uid = spec::uid(&self.pod);
+        let path = self
+            .claims
+            .records
+            .paths
+            .target(uid, &self.record.volume_data);
+        let given = blocking(move || {
+            ownership::set_volume_ownership(&path, group, only_if_needed).map_err(Into::into)
+        });
+        given.await.map_err(|why| {
+            let handle = &to_mount.source.handle;
+            let why = format!("applyFSGroup failed for vol {handle}: {why}");
+            to_mount.failed("MountVolume.SetUp", why)
+        })
+    }
+
+    /// Expands the volume if its claim requests that; returns when to try again what cannot be now.
+    async fn expand(
+        &self,
+        driver: &dyn Driver,
+        capabilities: Capabilities,
+    ) -> Result<Option<Timestamp>, Failure> {
+        let claim = self.to_mount.claim.as_deref();
+        match claim.filter(|claim| expansion::is_requested(claim)) {
+            Some(claim) => expansion::expand(self, claim, driver, capabilities).await,
+            None => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Which pod has which volume of a driver, and what is staged: kept in memory, and on disk from before a driver is first asked.
+//!
+//! Also decides which volumes the node's status must list as in use. Must not know drivers.
+//!
+//! Upstream: `pkg/kubelet/volumemanager/cache/actual_state_of_world.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use k8s_openapi::jiff;
+use node_core::mounts;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::volume_data::{VolumeData, VolumePaths};
+
+/// A pod's volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) volume_data: VolumeData,
+    /// Whether the driver may have been asked for it: then it must be asked to take it back.
+    pub(super) begun: bool,
+    /// When the driver wants to be asked again; long ago after a restart.
+    pub(super) refresh_at: Option<Timestamp>,
+    /// When to try again to let the volume grow.
+    pub(super) expand_at: Option<Timestamp>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By the pod's uid and its name for the volume.
+    pods: BTreeMap<(String, String), Record>,
+    /// By unique name.
+    staged: BTreeMap<String, VolumeData>,
+}
+
+/// The actual state: which volumes are staged and published.
+pub struct Records {
+    pub(super) paths: VolumePaths,
+    state: Mutex<State>,
+    in_use: watch::Sender<BTreeSet<String>>,
+}
+
+impl Records {
+    /// Loads what an earlier run of the agent has left. What is not mounted any more, as after a start of the machine, is recorded but
+    /// not there.
+    pub fn load(paths: VolumePaths) -> Records {
+        let mounted = mounts::below(Path::new("/")).unwrap_or_default();
+        let mounted: BTreeSet<PathBuf> = mounted.into_iter().map(|mount| mount.point).collect();
+        let mut state = State::default();
+        for (uid, mut volume_data) in paths.published() {
+            let target = paths.target(&uid, &volume_data);
+            volume_data.published &= if volume_data.block {
+                std::fs::metadata(&target).is_ok_and(|about| about.file_type().is_block_device())
+            } else {
+                mounted.contains(&target)
+            };
+            let record = Record {
+                volume_data,
+                begun: true,
+                ..Record::default()
+            };
+            let key = (uid, record.volume_data.volume.clone());
+            state.pods.insert(key, record);
+        }
+        for mut volume_data in paths.staged() {
+            // Where a pod still has the volume, it is surely staged; elsewhere the driver is asked once more.
+            let of_pods = state.pods.values();
+            volume_data.staged = of_pods
+                .filter(|r| r.volume_data.unique_name() == volume_data.unique_name())
+                .any(|r| r.volume_data.published);
+            state.staged.insert(volume_data.unique_name(), volume_data);
+        }
+        let in_use = watch::Sender::new(state.in_use());
+        Records {
+            paths,
+            state: Mutex::new(state),
+            in_use,
+        }
+    }
+
+    /// The volumes that others must not detach from this node.
+    pub(super) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.in_use.subscribe()
+    }
+
+    pub(super) fn get(&self, pod_uid: &str, volume: &str) -> Option<Record> {
+        let key = (pod_uid.to_string(), volume.to_string());
+        self.state.lock().pods.get(&key).cloned()
+    }
+
+    pub(super) fn of_pod(&self, pod_uid: &str) -> Vec<Record> {
+        let state = self.state.lock();
+        let own = state.pods.iter().filter(|((uid, _), _)| uid == pod_uid);
+        own.map(|(_, record)| record.clone()).collect()
+    }
+
+    /// The pods that may have the volume.
+    pub(super) fn users(&self, unique_name: &str) -> Vec<String> {
+        let state = self.state.lock();
+        let all = state.pods.iter().filter(|(_, record)| record.begun);
+        let users = all.filter(|(_, record)| record.volume_data.unique_name() == unique_name);
+        users.map(|((uid, _), _)| uid.clone()).collect()
+    }
+
+    /// Records the current state; on disk as soon as a driver has to do with it.
+    pub(super) fn put(&self, pod_uid: &str, record: Record) -> io::Result<()> {
+        if record.begun {
+            self.paths.write_published(pod_uid, &record.volume_data)?;
+        }
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
+        self.change(|state| state.pods.insert(key, record));
+        Ok(())
+    }
+
+    /// A driver is about to be asked for the volume. Does nothing and says no if the pod does not want it any more.
+    pub(super) fn begin(&self, pod_uid: &str, record: &mut Record) -> io::Result<bool> {
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
+        record.begun = true;
+        let mut state = self.state.lock();
+        let Some(known) = state.pods.get_mut(&key) else {
+            return Ok(false);
+        };
+        known.clone_from(record);
+        drop(state);
+        self.paths.write_published(pod_uid, &record.volume_data)?;
+        Ok(true)
+    }
+
+    /// The driver has surely done nothing for the pod: there is nothing to unpublish, but the pod still wants the volume.
+    pub(super) fn undo(&self, pod_uid: &str, record: &mut Record) -> io::Result<()> {
+        self.paths.forget_published(pod_uid, &record.volume_data)?;
+        record.begun = false;
+        self.put(pod_uid, record.clone())
+    }
+
+    /// The pod does not want the volume any more. Says no if a driver has to do with it.
+    pub(super) fn cancel(&self, pod_uid: &str, volume: &str) -> bool {
+        let key = (pod_uid.to_string(), volume.to_string());
+        let mut cancelled = false;
+        self.change(|state| {
+            cancelled = state.pods.get(&key).is_none_or(|record| !record.begun);
+            if cancelled {
+                state.pods.remove(&key);
+            }
+        });
+        cancelled
+    }
+
+    /// The pod has the volume no more.
+    pub(super) fn remove(&self, pod_uid: &str, record: &Record) -> io::Result<()> {
+        if record.begun {
+            self.paths.forget_published(pod_uid, &record.volume_data)?;
+        }
+        let key = (pod_uid.to_string(), record.volume_data.volume.clone());
+        self.change(|state| state.pods.remove(&key));
+        Ok(())
+    }
+
+    /// What is known of a volume that a driver has staged or may have staged.
+    pub(super) fn staged(&self, unique_name: &str) -> Option<VolumeData> {
+        self.state.lock().staged.get(unique_name).cloned()
+    }
+
+    /// All of them that no pod has.
+    pub(super) fn unused(&self) -> Vec<String> {
+        let state = self.state.lock();
+        let used = |name: &String| {
+            let mut all = state.pods.values();
+            all.any(|r| r.begun && r.volume_data.unique_name() == *name)
+        };
+        let unused = state.staged.keys().filter(|name| !used(name));
+        unused.cloned().collect()
+    }
+
+    pub(super) fn put_staged(&self, volume_data: VolumeData) -> io::Result<()> {
+        self.paths.write_staged(&volume_data)?;
+        self.change(|state| state.staged.insert(volume_data.unique_name(), volume_data));
+        Ok(())
+    }
+
+    pub(super) fn remove_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
+        self.paths.forget_staged(volume_data)?;
+        self.change(|state| state.staged.remove(&volume_data.unique_name()));
+        Ok(())
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let now = state.in_use();
+        self.in_use.send_if_modified(|before| {
+            let differs = *before != now;
+            *before = now;
+            differs
+        });
+    }
+}
+
+impl State {
+    /// Only of volumes that somebody attaches.
+    fn in_use(&self) -> BTreeSet<String> {
+        let of_pods = self.pods.values().map(|record| &record.volume_data);
+        let all = of_pods.chain(self.staged.values());
+        all.filter(|volume_data| !volume_data.attachment.is_empty())
+            .map(VolumeData::unique_name)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubelet_dir::KubeletDir;
+
+    fn records(kubelet_dir: &KubeletDir) -> Records {
+        Records::load(VolumePaths::new(kubelet_dir))
+    }
+
+    #[test]
+    fn a_volume_is_in_use_from_the_wish_to_the_end_of_staging() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let kubelet_dir = KubeletDir::at(directory.path());
+        let volume_data = VolumeData {
+            spec_name: "pv".into(),
+            handle: "h".into(),
+            driver: "d".into(),
+            attachment: "csi-1".into(),
+            volume: "data".into(),
+            published: true,
+            ..VolumeData::default()
+        };
+        let name = "kubernetes.io/csi/d^h";
+        let found = records(&kubelet_dir);
+        let in_use = |records: &Records| {
+            let all = records.in_use().borrow().clone();
+            all.into_iter().collect::<Vec<_>>()
+        };
+        let mut record = Record {
+            volume_data: volume_data.clone(),
+            ..Record::default()
+        };
+        found.put("uid", record.clone()).expect("noted");
+        assert_eq!(in_use(&found), [name]);
+        assert!(found.users(name).is_empty() && records(&kubelet_dir).of_pod("uid").is_empty());
+        record.begun = true;
+        found.put("uid", record.clone()).expect("noted");
+        found.put_staged(volume_data.clone()).expect("noted");
+        assert_eq!(found.users(name), ["uid"]);
+        let later = records(&kubelet_dir);
+        let again = later.get("uid", "data").expect("it was written down");
+        assert!(
+            again.begun && !again.volume_data.published,
+            "it is not mounted"
+        );
+        assert_eq!(
+            (in_use(&later), later.unused()),
+            (vec![name.into()], vec![])
+        );
+        later.remove("uid", &again).expect("removed");
+        assert_eq!(
+            (in_use(&later), later.unused()),
+            (vec![name.into()], vec![name.into()])
+        );
+        let staged = later.staged(name).expect("it may be staged");
+        later.remove_staged(&staged).expect("removed");
+        assert!(in_use(&later).is_empty() && in_use(&records(&kubelet_dir)).is_empty());
+    }
+}

@@ -1,0 +1,339 @@
+//! The whole path of a volume, with a driver that mounts nothing but directories, and an API that knows two PersistentVolumes.
+
+use std::convert::Infallible;
+use std::path::Path;
+
+use async_trait::async_trait;
+use kube::client::Body;
+use kube::runtime::reflector;
+use kube::runtime::watcher::Event;
+use node_core::mounts;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::*;
+use crate::driver::{Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use crate::kubelet_dir::KubeletDir;
+
+const DRIVER: &str = "disks.example";
+
+/// Writes down what it is asked, and does it by binding a directory.
+struct Fake {
+    calls: Mutex<Vec<String>>,
+    /// The response to each staging, until it is taken away.
+    prefix: Mutex<Option<Status>>,
+    /// Who publishes waits for one of these.
+    locks: Semaphore,
+    data: std::path::PathBuf,
+}
+
+#[async_trait]
+impl Driver for Fake {
+    async fn info(&self) -> Result<NodeInfo> {
+        Ok(NodeInfo::default())
+    }
+
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
+            stage: true,
+            ..Capabilities::default()
+        })
+    }
+
+    async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
+        assert!(staging.is_dir(), "it must exist");
+        self.calls.lock().push(format!("stage {}", volume.handle));
+        self.prefix.lock().clone().map_or(Ok(()), Err)
+    }
+
+    async fn unstage(&self, handle: &str, _: &Path) -> Result<()> {
+        self.calls.lock().push(format!("unstage {handle}"));
+        Ok(())
+    }
+
+    async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
+        self.locks.acquire().await.expect("open").forget();
+        self.calls.lock().push(format!("publish {}", volume.handle));
+        std::fs::create_dir_all(&target.path).expect("made");
+        mounts::bind(&self.data, &target.path, target.read_only).map_err(Status::from)
+    }
+
+    async fn unpublish(&self, handle: &str, path: &Path) -> Result<()> {
+        self.calls.lock().push(format!("unpublish {handle}"));
+        mounts::cleanup_mount_point(path).map_err(Status::from)
+    }
+
+    async fn expand(&self, _: &VolumeUse, _: &Target, bytes: i64) -> Result<i64> {
+        Ok(bytes)
+    }
+
+    async fn usage(&self, _: &str, _: &Target) -> Result<Usage> {
+        Ok(Usage::default())
+    }
+}
+
+struct Fixture {
+    directory: tempfile::TempDir,
+    driver: Arc<Fake>,
+    claims: Arc<Claims>,
+}
+
+fn object<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).expect("an object")
+}
+
+async fn api(
+    request: http::Request<Body>,
+) -> std::result::Result<http::Response<Body>, Infallible> {
+    let name = request.uri().path().rsplit('/').next().unwrap_or_default();
+    let mode = if name == "alone" {
+        "ReadWriteOncePod"
+    } else {
+        "ReadWriteOnce"
+    };
+    let volume = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name},
+        "spec": {
+            "accessModes": [mode],
+            "claimRef": {"uid": name},
+            "csi": {"driver": DRIVER, "volumeHandle": name},
+        },
+    });
+    let body = Body::from(volume.to_string().into_bytes());
+    Ok(http::Response::new(body))
+}
+
+/// An agent that has just been started, with this driver.
+fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
+    let client = kube::Client::new(tower::service_fn(api), "default");
+    let (policies, mut writer) = reflector::store();
+    let driver_object = json!({"metadata": {"name": DRIVER}, "spec": {"attachRequired": false}});
+    for event in [
+        Event::Init,
+        Event::InitApply(object(driver_object)),
+        Event::InitDone,
+    ] {
+        writer.apply_watcher_event(&event);
+    }
+    let (_, node) = watch::channel(Arc::new(object(json!({"metadata": {"name": "n"}}))));
+    let drivers = Arc::new(Drivers::default());
+    drivers.add(DRIVER, driver.clone());
+    Arc::new(Claims {
+        recorder: Recorder::silent(),
+        tokens: Arc::new(Tokens::new(client.clone())),
+        client,
+        node,
+        drivers,
+        policies,
+        records: Records::load(VolumePaths::new(&KubeletDir::at(directory))),
+        locks: VolumeLocks::default(),
+        usage_cache: UsageCache::default(),
+    })
+}
+
+impl Fixture {
+    /// None if the test cannot mount anything.
+    fn new() -> Option<Fixture> {
+        if !nix::unistd::geteuid().is_root() {
+            skip::because("it must run as root");
+            return None;
+        }
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory.path().join("data");
+        std::fs::create_dir(&data).expect("made");
+        let driver = Arc::new(Fake {
+            calls: Mutex::default(),
+            prefix: Mutex::default(),
+            locks: Semaphore::new(100),
+            data,
+        });
+        let claims = agent(directory.path(), &driver);
+        Some(Fixture {
+            directory,
+            driver,
+            claims,
+        })
+    }
+
+    async fn mount_volume(&self, pod: &str, volume: &str) -> std::result::Result<Ready, String> {
+        let claim = json!({
+            "metadata": {"name": volume, "uid": volume},
+            "spec": {"volumeName": volume},
+            "status": {"phase": "Bound"},
+        });
+        let pod_object: Pod =
+            object(json!({"metadata": {"namespace": "ns", "name": pod, "uid": pod}}));
+        let to_mount: Volume =
+            object(json!({"name": "data", "persistentVolumeClaim": {"claimName": volume}}));
+        let claim = Some(Arc::new(object(claim)));
+        let known = self.claims.records.get(pod, "data");
+        let ready = match known.filter(|record| record.volume_data.published) {
+            Some(known) => Ok(self
+                .claims
+                .reconcile(&pod_object, &to_mount, claim, known)
+                .await),
+            None => {
+                self.claims
+                    .mount_volume(&pod_object, &to_mount, claim)
+                    .await
+            }
+        };
+        ready.map_err(|failure| failure.into_error("data").message)
+    }
+
+    /// What the driver was asked since the last time, once it was asked so much.
+    async fn calls(&self, expect: &[&str]) {
+        let enough = async {
+            while self.driver.calls.lock().len() < expect.len() {
+                tokio::task::yield_now().await;
+            }
+        };
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(10), enough).await;
+        assert_eq!(std::mem::take(&mut *self.driver.calls.lock()), expect);
+    }
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        let _ = mounts::unmount_below(self.directory.path());
+    }
+}
+
+#[tokio::test]
+async fn a_volume_is_staged_once_for_all_its_pods() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let first = fixture.mount_volume("a", "disk").await.expect("ready");
+    assert!(mounts::is_mount_point(&first.path).expect("read"));
+    fixture.mount_volume("b", "disk").await.expect("ready");
+    fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect("nothing to do");
+    fixture
+        .calls(&["stage disk", "publish disk", "publish disk"])
+        .await;
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    assert!(!first.path.exists());
+    fixture.calls(&["unpublish disk"]).await;
+    fixture.claims.tear_down("b").await.expect("unpublished");
+    fixture.calls(&["unpublish disk", "unstage disk"]).await;
+}
+
+#[tokio::test]
+async fn a_restart_of_the_agent_changes_nothing() {
+    let Some(mut fixture) = Fixture::new() else {
+        return;
+    };
+    let before = fixture.mount_volume("a", "disk").await.expect("ready");
+    std::fs::write(before.path.join("file"), "data").expect("written");
+    fixture.calls(&["stage disk", "publish disk"]).await;
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    assert_eq!(
+        fixture.mount_volume("a", "disk").await.expect("ready").path,
+        before.path
+    );
+    fixture.calls(&[]).await;
+    // As after a start of the machine: all volume data files are there, and no mounts.
+    mounts::unmount_below(&before.path).expect("unmounted");
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    fixture.mount_volume("a", "disk").await.expect("ready");
+    fixture.calls(&["stage disk", "publish disk"]).await;
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    fixture.calls(&["unpublish disk", "unstage disk"]).await;
+    assert!(fixture.driver.data.join("file").exists(), "data stay");
+}
+
+#[tokio::test]
+async fn one_pod_alone_means_one() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    fixture.mount_volume("a", "alone").await.expect("ready");
+    let refused = fixture
+        .mount_volume("b", "alone")
+        .await
+        .expect_err("in use");
+    let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+    let expect = format!("MountVolume.SetUp failed for volume \"alone\" : {why}");
+    assert_eq!(refused, expect);
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    fixture.mount_volume("b", "alone").await.expect("free");
+}
+
+#[tokio::test]
+async fn a_pod_that_ends_early_leaves_nothing() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    fixture.driver.locks.forget_permits(100);
+    let begun = tokio::time::timeout(
+        std::time::Duration::from_millis(50),
+        fixture.mount_volume("a", "disk"),
+    );
+    assert!(
+        begun.await.is_err(),
+        "the driver hangs, and nobody waits for it"
+    );
+    let ended = fixture.claims.tear_down("a");
+    let go_on = async { fixture.driver.locks.add_permits(100) };
+    let (ended, ()) = tokio::join!(ended, go_on);
+    ended.expect("unpublished");
+    let all = [
+        "stage disk",
+        "publish disk",
+        "unpublish disk",
+        "unstage disk",
+    ];
+    fixture.calls(&all).await;
+    assert!(fixture.claims.records.of_pod("a").is_empty());
+}
+
+#[tokio::test]
+async fn what_a_driver_refuses_is_not_unpublished() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    *fixture.driver.prefix.lock() = Some(Status::invalid_argument("no such disk"));
+    let refused = fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect_err("refused");
+    let why = "rpc error: code = InvalidArgument desc = no such disk";
+    let expect = format!("MountVolume.MountDevice failed for volume \"disk\" : {why}");
+    assert_eq!(refused, expect);
+    // The driver may go now: a pod that never had the volume does not wait for it.
+    let driver: Arc<dyn Driver> = fixture.driver.clone();
+    fixture.claims.drivers.remove(DRIVER, &driver);
+    fixture.claims.tear_down("a").await.expect("nothing to do");
+    fixture.calls(&["stage disk"]).await;
+}
+
+/// After a start of the machine, as after a response that never came, nobody knows what the driver has left.
+#[tokio::test]
+async fn what_a_driver_may_have_left_is_unpublished() {
+    let Some(mut fixture) = Fixture::new() else {
+        return;
+    };
+    let before = fixture.mount_volume("a", "disk").await.expect("ready");
+    mounts::unmount_below(&before.path).expect("unmounted");
+    fixture.claims = agent(fixture.directory.path(), &fixture.driver);
+    *fixture.driver.prefix.lock() = Some(Status::internal("busy"));
+    fixture
+        .mount_volume("a", "disk")
+        .await
+        .expect_err("refused");
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    let all = [
+        "stage disk",
+        "publish disk",
+        "stage disk",
+        "unpublish disk",
+        "unstage disk",
+    ];
+    fixture.calls(&all).await;
+}

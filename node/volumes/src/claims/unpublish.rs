@@ -1,0 +1,128 @@
+//! The end of a pod's volumes: the driver unpublishes what it published, and unstages a volume that no pod has any more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+
+use super::Claims;
+use super::records::Record;
+use crate::OperationError;
+use crate::driver::Driver;
+
+/// Waits between tries to unstage a volume, in the kubelet's rhythm: doubled up to the last.
+const FIRST_RETRY: Duration = Duration::from_millis(500);
+const LAST_RETRY: Duration = Duration::from_secs(122);
+
+/// A volume that its driver does not know any more needs no unpublishing. If it is mounted all the same, its mount point stays, and the
+/// driver is asked again.
+fn is_done(response: Result<(), Status>) -> Result<(), OperationError> {
+    match response {
+        Err(status) if status.code() == Code::NotFound => Ok(()),
+        response => response.map_err(Into::into),
+    }
+}
+
+impl Claims {
+    /// Unpublishes all volumes of the pod; returns the first error.
+    pub async fn tear_down(self: &Arc<Self>, pod_uid: &str) -> Result<(), OperationError> {
+        let mut result = Ok(());
+        for record in self.records.of_pod(pod_uid) {
+            let unpublished = self.unpublish(pod_uid, &record).await;
+            result = result.and(unpublished);
+        }
+        result
+    }
+
+    async fn unpublish(
+        self: &Arc<Self>,
+        pod_uid: &str,
+        record: &Record,
+    ) -> Result<(), OperationError> {
+        let (name, volume) = (record.volume_data.unique_name(), &record.volume_data.volume);
+        if !self.records.cancel(pod_uid, volume) {
+            let lock = self.locks.of(&name);
+            let _guard = lock.lock().await;
+            // It may be another one than before the wait.
+            if let Some(record) = self.records.get(pod_uid, volume).filter(|r| r.begun) {
+                let driver = self.driver(&record.volume_data.driver)?;
+                let target = self.records.paths.target(pod_uid, &record.volume_data);
+                let unpublished = driver.unpublish(&record.volume_data.handle, &target).await;
+                is_done(unpublished)?;
+                // Stops at what is still mounted: the driver is asked again.
+                self.records.remove(pod_uid, &record)?;
+            } else {
+                self.records.cancel(pod_uid, volume);
+            }
+        }
+        self.release(name);
+        Ok(())
+    }
+
+    fn driver(&self, name: &str) -> Result<Arc<dyn Driver>, OperationError> {
+        self.drivers
+            .get(name)
+            .ok_or_else(|| OperationError::DriverNotFound(name.into()))
+    }
+
+    /// Has the volume unstaged if no pod has it; tries until the driver does so. Nobody has to wait for that.
+    pub(super) fn release(self: &Arc<Self>, unique_name: String) {
+        if self.records.staged(&unique_name).is_none() {
+            return;
+        }
+        let claims = self.clone();
+        tokio::spawn(async move {
+            let (mut wait, mut drivers) = (FIRST_RETRY, claims.drivers.watch());
+            while let Err(error) = claims.unstage(&unique_name).await {
+                tracing::warn!(%error, volume = unique_name, "failed to unstage volume");
+                // Another driver is a reason to try at once.
+                let _ = tokio::time::timeout(wait, drivers.changed()).await;
+                wait = (wait * 2).min(LAST_RETRY);
+            }
+        });
+    }
+
+    async fn unstage(&self, unique_name: &str) -> Result<(), OperationError> {
+        let lock = self.locks.of(unique_name);
+        let _guard = lock.lock().await;
+        let staged = self.records.staged(unique_name);
+        let Some(volume_data) = staged.filter(|_| self.records.users(unique_name).is_empty())
+        else {
+            return Ok(());
+        };
+        let driver = self.driver(&volume_data.driver)?;
+        let staging = self.records.paths.staging(&volume_data);
+        let unstaged = driver.unstage(&volume_data.handle, &staging).await;
+        is_done(unstaged)?;
+        let removed = self.records.remove_staged(&volume_data);
+        removed.map_err(Into::into)
+    }
+
+    /// Waits until every volume that no pod has is unstaged.
+    pub async fn unstaged(&self) {
+        while !self.records.unused().is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Lets go of what an earlier run of the agent had staged for pods that are gone.
+    pub(crate) async fn release_unused(self: Arc<Self>, stop: CancellationToken) {
+        for name in self.records.unused() {
+            self.release(name);
+        }
+        stop.cancelled().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_that_is_gone_holds_up_nobody() {
+        assert!(is_done(Ok(())).is_ok() && is_done(Err(Status::not_found("x"))).is_ok());
+        let error = is_done(Err(Status::internal("busy"))).expect_err("an error");
+        assert_eq!(error.to_string(), "rpc error: code = Internal desc = busy");
+    }
+}

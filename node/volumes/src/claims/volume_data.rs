@@ -1,0 +1,268 @@
+//! What is written down of a volume that a driver was asked for, in the kubelet's form (`vol_data.json`): after a restart it says what is
+//! mounted where, and which driver has to unpublish it. And the paths of all this, which drivers know from the kubelet.
+//!
+//! Upstream: `pkg/volume/csi/csi_util.go`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::kubelet_dir::KubeletDir;
+
+/// Where the kubelet has the volumes of drivers, below `plugins` and with a `~` below a pod's directory.
+const PLUGIN: &str = "kubernetes.io/csi";
+const POD_PLUGIN: &str = "kubernetes.io~csi";
+const FILE: &str = "vol_data.json";
+
+/// A volume that a pod has from a driver, or that a driver has staged. Names that the kubelet does not know come last.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct VolumeData {
+    /// The PersistentVolume, or the pod's own name for a volume that lives and ends with it.
+    #[serde(rename = "specVolID")]
+    pub(super) spec_name: String,
+    #[serde(rename = "volumeHandle")]
+    pub(super) handle: String,
+    #[serde(rename = "driverName")]
+    pub(super) driver: String,
+    /// The VolumeAttachment; empty if nobody has to attach the volume.
+    #[serde(rename = "attachmentID")]
+    pub(super) attachment: String,
+    /// The pod's own name for the volume.
+    pub(super) volume: String,
+    /// The claim, in the pod's namespace.
+    pub(super) claim: String,
+    /// Whether pods get a device.
+    pub(super) block: bool,
+    pub(super) read_only: bool,
+    /// The group that the PersistentVolume names for its files.
+    pub(super) group: Option<i64>,
+    /// Whether the driver has staged the volume.
+    pub(super) staged: bool,
+    /// Whether the pod has it.
+    pub(super) published: bool,
+}
+
+impl VolumeData {
+    /// The volume's name in the status of nodes, which is unique in the cluster.
+    pub(super) fn unique_name(&self) -> String {
+        format!("{PLUGIN}/{}^{}", self.driver, self.handle)
+    }
+}
+
+/// Where volumes of drivers are.
+#[derive(Debug, Clone)]
+pub struct VolumePaths {
+    pods: PathBuf,
+    plugins: PathBuf,
+}
+
+impl VolumePaths {
+    pub fn new(kubelet_dir: &KubeletDir) -> VolumePaths {
+        VolumePaths {
+            pods: kubelet_dir.pods(),
+            plugins: kubelet_dir.plugins().join(PLUGIN),
+        }
+    }
+
+    /// What the pod gets: a mounted directory, or a device.
+    pub(super) fn target(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
+        if volume_data.block {
+            let published = self.plugins.join("volumeDevices/publish");
+            return published.join(&volume_data.spec_name).join(pod_uid);
+        }
+        self.of_pod(pod_uid, volume_data).join("mount")
+    }
+
+    /// Where the driver stages the volume.
+    pub(super) fn staging(&self, volume_data: &VolumeData) -> PathBuf {
+        if volume_data.block {
+            return self
+                .plugins
+                .join("volumeDevices/staging")
+                .join(&volume_data.spec_name);
+        }
+        self.of_volume(volume_data).join("globalmount")
+    }
+
+    /// The directory of the volume data of what a pod has.
+    fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
+        let kind = if volume_data.block {
+            "volumeDevices"
+        } else {
+            "volumes"
+        };
+        let pod = self.pods.join(pod_uid).join(kind);
+        pod.join(POD_PLUGIN).join(&volume_data.spec_name)
+    }
+
+    /// The directory of the volume data of what is staged.
+    fn of_volume(&self, volume_data: &VolumeData) -> PathBuf {
+        if volume_data.block {
+            let device = self
+                .plugins
+                .join("volumeDevices")
+                .join(&volume_data.spec_name);
+            return device.join("data");
+        }
+        let handle = hex::encode(Sha256::digest(volume_data.handle.as_bytes()));
+        // One directory also for drivers inside the agent, which have a slash in their names: else `staged` does not find it.
+        let driver = volume_data.driver.replace('/', "~");
+        self.plugins.join(driver).join(handle)
+    }
+
+    pub(super) fn write_published(
+        &self,
+        pod_uid: &str,
+        volume_data: &VolumeData,
+    ) -> io::Result<()> {
+        write(&self.of_pod(pod_uid, volume_data), volume_data)
+    }
+
+    pub(super) fn write_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
+        write(&self.of_volume(volume_data), volume_data)
+    }
+
+    /// Removes what is left of a volume that the pod has no more. Only what is empty goes.
+    pub(super) fn forget_published(
+        &self,
+        pod_uid: &str,
+        volume_data: &VolumeData,
+    ) -> io::Result<()> {
+        remove_empty(&self.target(pod_uid, volume_data))?;
+        let directory = self.of_pod(pod_uid, volume_data);
+        missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
+        remove_empty(&directory)
+    }
+
+    /// The same for a volume that is not staged any more.
+    pub(super) fn forget_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
+        remove_empty(&self.staging(volume_data))?;
+        let directory = self.of_volume(volume_data);
+        missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
+        remove_empty(&directory)?;
+        if volume_data.block {
+            let _ = directory.parent().map(std::fs::remove_dir);
+            let published = self.plugins.join("volumeDevices/publish");
+            let _ = std::fs::remove_dir(published.join(&volume_data.spec_name));
+        }
+        Ok(())
+    }
+
+    /// The volume data of all pods, with the pods' uids.
+    pub(super) fn published(&self) -> Vec<(String, VolumeData)> {
+        let mut found = Vec::new();
+        for pod in entries(&self.pods) {
+            let uid = pod.file_name().unwrap_or_default().to_string_lossy();
+            for kind in ["volumes", "volumeDevices"] {
+                let volumes = entries(&pod.join(kind).join(POD_PLUGIN));
+                let notes = volumes.iter().filter_map(|volume| read(volume));
+                found.extend(notes.map(|volume_data| (uid.to_string(), volume_data)));
+            }
+        }
+        found
+    }
+
+    /// The volume data of all staged volumes.
+    pub(super) fn staged(&self) -> Vec<VolumeData> {
+        let drivers = entries(&self.plugins);
+        let paths = drivers.iter().flat_map(|driver| entries(driver));
+        // A device's volume data file is one directory deeper.
+        let notes = paths.filter_map(|dir| read(&dir).or_else(|| read(&dir.join("data"))));
+        notes.collect()
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn read(directory: &Path) -> Option<VolumeData> {
+    let text = std::fs::read_to_string(directory.join(FILE)).ok()?;
+    let volume_data = serde_json::from_str(&text);
+    let warn = |error: &serde_json::Error| {
+        tracing::warn!(%error, path = %directory.display(), "failed to read volume data");
+    };
+    volume_data.inspect_err(warn).ok()
+}
+
+/// A reader finds the old file or the new one.
+fn write(directory: &Path, volume_data: &VolumeData) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    let fresh = directory.join(".vol_data.json");
+    std::fs::write(&fresh, serde_json::to_vec(volume_data)?)?;
+    std::fs::rename(fresh, directory.join(FILE))
+}
+
+fn remove_empty(path: &Path) -> io::Result<()> {
+    let removed = match std::fs::symlink_metadata(path) {
+        Ok(about) if about.is_dir() => std::fs::remove_dir(path),
+        Ok(about) if about.len() == 0 => std::fs::remove_file(path),
+        Ok(_) => Err(io::ErrorKind::DirectoryNotEmpty.into()),
+        Err(error) => Err(error),
+    };
+    missing_is_fine(removed)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+}
+
+fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_data_is_found_again_and_leaves_nothing_behind() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let paths = VolumePaths {
+            pods: directory.path().join("pods"),
+            plugins: directory.path().join("plugins").join(PLUGIN),
+        };
+        for (driver, block) in [
+            ("disks.example", false),
+            ("disks.example", true),
+            (crate::claims::LOCAL_PATH, false),
+        ] {
+            let volume_data = VolumeData {
+                spec_name: "pvc-1".into(),
+                handle: "disk/1".into(),
+                driver: driver.into(),
+                block,
+                ..VolumeData::default()
+            };
+            paths.write_published("uid", &volume_data).expect("written");
+            paths.write_staged(&volume_data).expect("written");
+            std::fs::create_dir_all(paths.staging(&volume_data)).expect("made");
+            assert_eq!(paths.published(), [("uid".into(), volume_data.clone())]);
+            assert_eq!(paths.staged(), std::slice::from_ref(&volume_data));
+            let target = paths.target("uid", &volume_data);
+            std::fs::create_dir_all(target.join("data")).expect("made");
+            let kept = paths.forget_published("uid", &volume_data);
+            assert!(kept.is_err() && target.join("data").exists());
+            std::fs::remove_dir(target.join("data")).expect("removed");
+            for _ in 0..2 {
+                paths
+                    .forget_published("uid", &volume_data)
+                    .expect("forgotten");
+                paths.forget_staged(&volume_data).expect("forgotten");
+            }
+            assert!(paths.published().is_empty() && paths.staged().is_empty());
+        }
+        let left = walk(&directory.path().join("plugins"));
+        assert!(left.iter().all(|path| path.is_dir()), "{left:?}");
+    }
+
+    fn walk(path: &Path) -> Vec<PathBuf> {
+        let all = entries(path);
+        let below = all.iter().flat_map(|path| walk(path));
+        below.chain(all.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,156 @@
+//! emptyDir volumes: a directory of the disk, memory, or huge pages.
+//!
+//! Upstream: `pkg/volume/emptydir`.
+
+use std::path::Path;
+
+use component_helpers::Quantity;
+use corev1_helpers::quantity;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
+use node_core::requirements::pod_resources;
+use node_core::spec;
+
+use super::{Failure, OperationError, Ready, blocking, ownership, tmpfs};
+use crate::request::Request;
+
+const HUGE_PAGES: &str = "HugePages";
+
+/// What an emptyDir is made of.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Medium {
+    Disk,
+    /// At most so many bytes.
+    Memory(Option<i64>),
+    /// Pages of so many bytes.
+    HugePages(i64),
+}
+
+/// Decides by the volume and by what its pod may use, on a node that gives all pods so much memory. Pure.
+fn medium(
+    pod: &Pod,
+    source: &EmptyDirVolumeSource,
+    node_memory_bytes: i64,
+) -> Result<Medium, OperationError> {
+    match source.medium.as_deref().unwrap_or_default() {
+        "" => Ok(Medium::Disk),
+        "Memory" => {
+            let own = source.size_limit.as_ref().map_or(0, quantity::value);
+            let limits = [own, pod_resources(pod).memory_limit, node_memory_bytes];
+            let least = limits.into_iter().filter(|bytes| *bytes > 0).min();
+            Ok(Medium::Memory(least))
+        }
+        medium if medium.starts_with(HUGE_PAGES) => page_size(pod, medium).map(Medium::HugePages),
+        other => Err(OperationError::UnknownMedium(other.into())),
+    }
+}
+
+/// Bytes of a page: the medium's, or those that the pod asks for, if it asks for one size only.
+fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
+    let whole = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
+    let containers = spec::all_containers(pod).filter_map(|c| c.resources.as_ref());
+    let requests = whole
+        .into_iter()
+        .chain(containers)
+        .flat_map(|r| r.requests.iter().flatten());
+    let size = |text: &str| Quantity::parse(text).ok().map(Quantity::value);
+    let mut sizes: Vec<i64> = requests
+        .filter_map(|(name, _)| size(name.strip_prefix("hugepages-")?))
+        .collect();
+    sizes.sort_unstable();
+    sizes.dedup();
+    if let Some(own) = medium.strip_prefix("HugePages-") {
+        sizes.retain(|bytes| Some(*bytes) == size(own));
+    }
+    match sizes.as_slice() {
+        [one] => Ok(*one),
+        [] => Err(OperationError::NoHugePages(medium.into())),
+        _ => Err(OperationError::AmbiguousPageSize(medium.into())),
+    }
+}
+
+/// Creates the directory, and mounts its medium.
+pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
+    let source = request.volume.empty_dir.clone().unwrap_or_default();
+    let medium = medium(request.pod, &source, request.node.memory_bytes)?;
+    let group = spec::security_context(request.pod).and_then(|c| c.fs_group);
+    let path = request.directory();
+    let at = path.clone();
+    blocking(move || make(&at, &medium, group)).await?;
+    Ok(Ready {
+        path,
+        ..Ready::default()
+    })
+}
+
+/// Makes the volume, if it is not there yet. Memory is mounted again after a reboot.
+fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), OperationError> {
+    if !path.exists() {
+        // Under a name that no volume can have until its mode is set: later, the mode is the pod's own business.
+        let draft = path.with_extension("part");
+        std::fs::create_dir_all(&draft)?;
+        ownership::open_to_all(&draft)?;
+        ownership::apply_fs_group(&draft, group, false)?;
+        std::fs::rename(&draft, path)?;
+    }
+    let is_new = match medium {
+        Medium::Disk => false,
+        Medium::Memory(limit) => tmpfs::mount(path, *limit)?,
+        Medium::HugePages(size) => tmpfs::mount_huge_pages(path, *size)?,
+    };
+    match is_new {
+        true => ownership::apply_fs_group(path, group, false).map_err(Into::into),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn media_and_sizes() {
+        let check = |volume: Value, resources: Value, expect: Result<Medium, &str>| {
+            let containers = json!([{"name": "c", "resources": resources}]);
+            let pod: Pod =
+                serde_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod");
+            let source = serde_json::from_value(volume.clone()).expect("a source");
+            let found = medium(&pod, &source, 1000).map_err(|error| error.to_string());
+            assert_eq!(found, expect.map_err(str::to_string), "{volume}");
+        };
+        let memory = json!({"medium": "Memory"});
+        check(json!({}), json!({}), Ok(Medium::Disk));
+        check(memory.clone(), json!({}), Ok(Medium::Memory(Some(1000))));
+        let limited = json!({"limits": {"memory": "64"}});
+        check(memory, limited.clone(), Ok(Medium::Memory(Some(64))));
+        let own = |bytes: &str| json!({"medium": "Memory", "sizeLimit": bytes});
+        check(own("32"), limited.clone(), Ok(Medium::Memory(Some(32))));
+        check(own("128"), limited, Ok(Medium::Memory(Some(64))));
+        let one = json!({"requests": {"hugepages-2Mi": "4Mi"}});
+        let two = json!({"requests": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}});
+        let pages = |medium: &str| json!({ "medium": medium });
+        check(
+            pages("HugePages"),
+            one.clone(),
+            Ok(Medium::HugePages(2 << 20)),
+        );
+        check(
+            pages("HugePages-1Gi"),
+            two.clone(),
+            Ok(Medium::HugePages(1 << 30)),
+        );
+        check(
+            pages("HugePages"),
+            two,
+            Err("medium: HugePages can't be used if container requests multiple huge page sizes"),
+        );
+        check(
+            pages("HugePages-1Gi"),
+            one,
+            Err(
+                "medium HugePages-1Gi: hugePages storage requested, but there is no resource request for huge pages",
+            ),
+        );
+    }
+}

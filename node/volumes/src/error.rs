@@ -1,0 +1,113 @@
+//! Why a volume cannot be set up or torn down. Texts that reach Events are the kubelet's, where it has one.
+
+use std::io;
+use std::path::PathBuf;
+
+use node_core::api;
+use node_core::fieldref::FieldRefError;
+use node_core::mounts::MountError;
+use node_runtime::cri::describe;
+use tonic::Status;
+
+use super::FAILED_MOUNT;
+
+/// Why a step of setting up or tearing down failed. The caller names the volume or the pod.
+#[derive(Debug, thiserror::Error)]
+pub enum OperationError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Mount(#[from] MountError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
+    FieldRef(#[from] FieldRefError),
+    /// Of a CSI driver or the container runtime.
+    #[error("{}", describe(.0))]
+    Rpc(#[source] Box<Status>),
+    #[error("no volume plugin matched")]
+    NoPlugin,
+    #[error("{kind} \"{name}\" not found")]
+    ObjectNotFound { kind: &'static str, name: String },
+    #[error("references non-existent {kind} key: {key}")]
+    KeyNotFound { kind: &'static str, key: String },
+    #[error("projected volume source is not supported")]
+    UnsupportedProjection,
+    #[error("failed to fetch token: {}", api::message(.0))]
+    Token(#[source] Box<kube::Error>),
+    #[error("unknown storage medium \"{0}\"")]
+    UnknownMedium(String),
+    #[error(
+        "medium {0}: hugePages storage requested, but there is no resource request for huge pages"
+    )]
+    NoHugePages(String),
+    #[error("medium: {0} can't be used if container requests multiple huge page sizes")]
+    AmbiguousPageSize(String),
+    #[error("hostPath type check failed: {} is not a {expected}", path.display())]
+    HostPathType {
+        path: PathBuf,
+        expected: &'static str,
+    },
+    #[error("the container runtime does not report the layers of image {0}")]
+    NoImageLayers(String),
+    #[error("driver name {0} not found in the list of registered CSI drivers")]
+    DriverNotFound(String),
+    #[error(
+        "fetching {field} {namespace}/{name} failed: kubernetes.io/csi: failed to find the secret {name} in the \
+         namespace {namespace} with error: {}",
+        api::message(source)
+    )]
+    DriverSecret {
+        field: &'static str,
+        namespace: String,
+        name: String,
+        source: Box<kube::Error>,
+    },
+    #[error("the pod has terminated")]
+    PodTerminated,
+    #[error("the agent is shutting down")]
+    ShuttingDown,
+}
+
+impl From<Status> for OperationError {
+    fn from(status: Status) -> Self {
+        Self::Rpc(Box::new(status))
+    }
+}
+
+/// Why a volume is not ready, as the reason and message of an Event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeError {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// A [`VolumeError`] that may still need the volume's name.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// Reported under the pod's own name for the volume.
+    SetUp(OperationError),
+    /// Reported as it is.
+    Other {
+        reason: &'static str,
+        message: String,
+    },
+}
+
+impl<E: Into<OperationError>> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure::SetUp(error.into())
+    }
+}
+
+impl Failure {
+    pub(super) fn into_error(self, volume: &str) -> VolumeError {
+        match self {
+            Failure::SetUp(why) => VolumeError {
+                reason: FAILED_MOUNT,
+                message: format!("MountVolume.SetUp failed for volume \"{volume}\" : {why}"),
+            },
+            Failure::Other { reason, message } => VolumeError { reason, message },
+        }
+    }
+}

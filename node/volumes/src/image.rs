@@ -1,0 +1,198 @@
+//! Image volumes (KEP-4639): the files of an image, read-only, in containers of a pod.
+//!
+//! Kubernetes leaves them to the runtime. containerd can mount them only since 2.1, but all its versions have a service for snapshots
+//! beside CRI: the agent asks for a read-only view of the image, which holds the image's layers as long as it exists, and mounts it
+//! below the pod's directory, at `image-volumes/VOLUME/SNAPSHOTTER/IMAGE`. These names are all that is remembered: after a restart of
+//! the agent they say what is mounted, and which views to remove when the pod is gone. Whatever else the runtime is mounts images itself.
+//!
+//! Upstream: `pkg/volume/image`.
+
+mod mount;
+mod snapshots;
+
+use std::path::{Path, PathBuf};
+
+use k8s_cri::v1 as cri;
+use node_core::{mounts, removal};
+use node_runtime::cri::Cri;
+use serde_json::Value;
+
+use super::{OperationError, blocking};
+
+pub use mount::is_read_only_overlay;
+
+/// The runtime whose snapshots the agent knows how to mount.
+const CONTAINERD: &str = "containerd";
+/// Its choice unless it is configured otherwise.
+const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
+/// Where a pod's images are, in the pod's directory.
+const DIRECTORY: &str = "image-volumes";
+
+/// An image as containers can have it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ImageSource {
+    /// It is mounted on the node.
+    Mounted(PathBuf),
+    /// The runtime mounts it.
+    Runtime(Box<cri::ImageSpec>),
+}
+
+/// An image that a pod has as a volume.
+pub struct ImageVolume<'a> {
+    pub pod_uid: &'a str,
+    /// The volume's name in the pod.
+    pub name: &'a str,
+    pub image: &'a cri::Image,
+    /// The image's name in the pod.
+    pub reference: &'a str,
+    /// Whether the pod has user ids of its own, with which only the runtime can show an image.
+    pub own_users: bool,
+}
+
+/// Mounts and unmounts images.
+pub struct ImageVolumes {
+    pods_dir: PathBuf,
+    cri: Cri,
+    /// None if the runtime is not containerd.
+    snapshotter: Option<String>,
+}
+
+impl ImageVolumes {
+    /// Images of pods with a directory below `pods_dir`. `status` is the runtime's verbose status.
+    pub fn new(
+        pods_dir: &Path,
+        cri: &Cri,
+        runtime: &str,
+        status: &cri::StatusResponse,
+    ) -> ImageVolumes {
+        let is_containerd = runtime == CONTAINERD;
+        ImageVolumes {
+            pods_dir: std::path::absolute(pods_dir).unwrap_or_else(|_| pods_dir.to_path_buf()),
+            cri: cri.clone(),
+            snapshotter: is_containerd.then(|| snapshotter(status)),
+        }
+    }
+
+    /// The same with the snapshotter of the agent's own containerd, which version 2 does not name in its status.
+    pub fn with_snapshotter(mut self, own: Option<&str>) -> ImageVolumes {
+        self.snapshotter = own.map(str::to_owned).or(self.snapshotter);
+        self
+    }
+
+    /// Makes an image that is on the node ready for containers.
+    pub async fn set_up(&self, volume: &ImageVolume<'_>) -> Result<ImageSource, OperationError> {
+        let snapshotter = self.snapshotter.as_ref().filter(|_| !volume.own_users);
+        let Some(snapshotter) = snapshotter else {
+            return Ok(ImageSource::Runtime(Box::new(cri::ImageSpec {
+                image: volume.image.id.clone(),
+                user_specified_image: volume.reference.into(),
+                ..Default::default()
+            })));
+        };
+        let id = volume.image.id.rsplit(':').next().unwrap_or_default();
+        let pod = self.pods_dir.join(volume.pod_uid).join(DIRECTORY);
+        let mount_point = pod.join(volume.name).join(snapshotter).join(id);
+        let target = mount_point.clone();
+        let mounted = blocking(move || {
+            // The directory comes first and goes last: whatever there is of a view, it is found again.
+            std::fs::create_dir_all(&target)?;
+            Ok(mounts::is_mount_point(&target)?)
+        });
+        if !mounted.await? {
+            let layers = self.top_layer(&volume.image.id).await?;
+            let key = key(volume.pod_uid, volume.name, id);
+            let channel = self.cri.channel();
+            let view = snapshots::view(&channel, snapshotter, &key, &layers).await?;
+            let target = mount_point.clone();
+            blocking(move || Ok(mount::mount(&view, &target)?)).await?;
+        }
+        Ok(ImageSource::Mounted(mount_point))
+    }
+
+    /// The name of the snapshot with all of the image's layers.
+    async fn top_layer(&self, image: &str) -> Result<String, OperationError> {
+        let response = self.cri.image_details(image).await?;
+        let details = response.info.get("info").map(String::as_str);
+        let details: Value = serde_json::from_str(details.unwrap_or_default()).unwrap_or_default();
+        let found = details["chainID"].as_str().map(str::to_string);
+        found.ok_or_else(|| OperationError::NoImageLayers(image.into()))
+    }
+
+    /// Unmounts the images of a pod and removes their views.
+    pub async fn tear_down(&self, pod_uid: &str) -> Result<(), OperationError> {
+        let directory = self.pods_dir.join(pod_uid).join(DIRECTORY);
+        let all = directory.clone();
+        let views = blocking(move || {
+            mounts::unmount_below(&all)?;
+            Ok(views(&all))
+        });
+        for (volume, snapshotter, image) in views.await? {
+            let key = key(pod_uid, &volume, &image);
+            snapshots::remove(&self.cri.channel(), &snapshotter, &key).await?;
+        }
+        blocking(move || removal::remove_tree(&directory).map_err(Into::into)).await
+    }
+}
+
+/// The name of a view, which is unique on the node.
+fn key(pod_uid: &str, volume: &str, image: &str) -> String {
+    format!("{DIRECTORY}/{pod_uid}/{volume}/{image}")
+}
+
+/// Volume, snapshotter and image of each view that a pod may have.
+fn views(directory: &Path) -> Vec<(String, String, String)> {
+    let names = |directory: PathBuf| {
+        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+        entries.filter_map(|e| e.file_name().into_string().ok())
+    };
+    let mut found = Vec::new();
+    for volume in names(directory.to_path_buf()) {
+        for snapshotter in names(directory.join(&volume)) {
+            let images = names(directory.join(&volume).join(&snapshotter));
+            found.extend(images.map(|image| (volume.clone(), snapshotter.clone(), image)));
+        }
+    }
+    found
+}
+
+/// What containerd unpacks images with. Before 2.0 it says that in CRI's status.
+fn snapshotter(status: &cri::StatusResponse) -> String {
+    let config = status.info.get("config").map(String::as_str);
+    let config: Value = serde_json::from_str(config.unwrap_or_default()).unwrap_or_default();
+    let named = config.pointer("/containerd/snapshotter");
+    let named = named.and_then(Value::as_str).filter(|n| !n.is_empty());
+    named.unwrap_or(DEFAULT_SNAPSHOTTER).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_killed_agent_had_is_found_by_its_path() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let at = directory.path();
+        assert_eq!(views(&at.join("none")), []);
+        std::fs::create_dir_all(at.join("model/overlayfs/aa")).expect("a directory");
+        let expect = ("model".into(), "overlayfs".into(), "aa".into());
+        assert_eq!(views(at), [expect]);
+    }
+
+    #[test]
+    fn containerd_says_how_it_unpacks() {
+        let check = |config: Option<&str>, expect: &str| {
+            let info = config.map(|c| ("config".to_string(), c.to_string()));
+            let status = cri::StatusResponse {
+                info: info.into_iter().collect(),
+                ..Default::default()
+            };
+            assert_eq!(snapshotter(&status), expect);
+        };
+        check(None, "overlayfs");
+        check(
+            Some(r#"{"containerd": {"snapshotter": "native"}}"#),
+            "native",
+        );
+        check(Some(r#"{"containerd": {}}"#), "overlayfs");
+    }
+}

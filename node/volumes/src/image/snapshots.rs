@@ -1,0 +1,116 @@
+//! containerd's own service for snapshots, on the socket of CRI: read-only views of images that it has unpacked.
+
+use std::collections::HashMap;
+
+use node_runtime::containerd::NAMESPACE;
+use node_runtime::cri::REQUEST_TIMEOUT;
+use prost::Message;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
+
+/// What nothing else refers to is garbage to containerd, unless it has this label.
+const GC_ROOT_LABEL: &str = "containerd.io/gc.root";
+
+#[derive(Clone, PartialEq, Message)]
+struct ViewRequest {
+    #[prost(string, tag = "1")]
+    snapshotter: String,
+    #[prost(string, tag = "2")]
+    key: String,
+    #[prost(string, tag = "3")]
+    parent: String,
+    #[prost(map = "string, string", tag = "4")]
+    labels: HashMap<String, String>,
+}
+
+/// A request about a snapshot that exists.
+#[derive(Clone, PartialEq, Message)]
+struct SnapshotRequest {
+    #[prost(string, tag = "1")]
+    snapshotter: String,
+    #[prost(string, tag = "2")]
+    key: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Mounts {
+    #[prost(message, repeated, tag = "1")]
+    mounts: Vec<Mount>,
+}
+
+/// How a snapshot is mounted, in the terms of mount(8).
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Mount {
+    #[prost(string, tag = "1")]
+    pub(super) kind: String,
+    #[prost(string, tag = "2")]
+    pub(super) source: String,
+    #[prost(string, repeated, tag = "4")]
+    pub(super) options: Vec<String>,
+}
+
+/// Makes a view of the snapshot `parent` under the name `key`, unless it exists, and says how to mount it.
+pub(super) async fn view(
+    channel: &Channel,
+    snapshotter: &str,
+    key: &str,
+    parent: &str,
+) -> Result<Mount, Status> {
+    let request = ViewRequest {
+        snapshotter: snapshotter.into(),
+        key: key.into(),
+        parent: parent.into(),
+        labels: HashMap::from([(GC_ROOT_LABEL.into(), "xebec".into())]),
+    };
+    let response: Mounts = match call(channel, "View", request).await {
+        Err(status) if status.code() == Code::AlreadyExists => {
+            call(channel, "Mounts", existing(snapshotter, key)).await?
+        }
+        other => other?,
+    };
+    match <[Mount; 1]>::try_from(response.mounts) {
+        Ok([one]) => Ok(one),
+        Err(many) => Err(Status::unimplemented(format!(
+            "a snapshot with {} mounts",
+            many.len()
+        ))),
+    }
+}
+
+/// Removes a view; one that is not there is no error.
+pub(super) async fn remove(channel: &Channel, snapshotter: &str, key: &str) -> Result<(), Status> {
+    let removed = call::<_, ()>(channel, "Remove", existing(snapshotter, key));
+    match removed.await {
+        Err(status) if status.code() != Code::NotFound => Err(status),
+        _ => Ok(()),
+    }
+}
+
+fn existing(snapshotter: &str, key: &str) -> SnapshotRequest {
+    SnapshotRequest {
+        snapshotter: snapshotter.into(),
+        key: key.into(),
+    }
+}
+
+async fn call<Q, A>(channel: &Channel, method: &str, message: Q) -> Result<A, Status>
+where
+    Q: Message + 'static,
+    A: Message + Default + 'static,
+{
+    let path = format!("/containerd.services.snapshots.v1.Snapshots/{method}");
+    let path = PathAndQuery::try_from(path).map_err(|e| Status::internal(e.to_string()))?;
+    let mut request = Request::new(message);
+    request.set_timeout(REQUEST_TIMEOUT);
+    let namespace = MetadataValue::from_static(NAMESPACE);
+    let metadata = request.metadata_mut();
+    metadata.insert("containerd-namespace", namespace);
+    let mut client = tonic::client::Grpc::new(channel.clone());
+    let ready = client.ready().await;
+    ready.map_err(|e| Status::unavailable(e.to_string()))?;
+    let response = client.unary(request, path, ProstCodec::<Q, A>::default());
+    Ok(response.await?.into_inner())
+}

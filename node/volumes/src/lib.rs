@@ -1,0 +1,319 @@
+//! A pod's volumes on this node: set up before its containers, refreshed when their objects change, torn down after.
+//!
+//! Each volume is a directory below `DATA_DIR/agent/kubelet/pods/UID/volumes/`, named as the kubelet names it. Setting up is idempotent:
+//! a restart of the agent does it again and changes nothing. It must not know containers, except for the user that they run as.
+//!
+//! Upstream: `pkg/kubelet/volumemanager`, `pkg/volume`.
+
+mod atomic;
+mod claims;
+mod content;
+mod csi;
+mod driver;
+mod empty_dir;
+mod error;
+mod exec;
+mod host_path;
+mod image;
+mod kubelet_dir;
+mod local;
+mod local_path;
+mod nfs;
+mod ownership;
+mod plugins;
+mod propagation;
+mod release;
+mod request;
+pub mod selinux;
+mod subpath;
+mod tmpfs;
+mod tokens;
+mod unmount;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::StreamExt;
+use futures::future::{join_all, join3};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod, Volume};
+use k8s_openapi::api::storage::v1::CSIDriver;
+use k8s_openapi::jiff;
+use kube::Api;
+use kube::runtime::reflector::{self, Store, reflector};
+use kube::runtime::{WatchStreamExt, watcher};
+use node_core::events::Recorder;
+use node_core::fieldref::NodeFields;
+use node_core::objects::Sources;
+use node_core::{metrics, mounts, removal, spec};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use claims::Claims;
+use csi::CsiNode;
+use driver::{Driver, Drivers};
+use error::Failure;
+pub use kubelet_dir::KubeletDir;
+use request::Request;
+
+pub use claims::Published;
+pub use driver::{Amount, Usage};
+pub use error::{OperationError, VolumeError};
+pub use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
+pub use kubelet_dir::leave as unlink_kubelet_dir;
+pub use local::{
+    Dependencies as CapacityDependencies, LocalVolumes, NAME as LOCAL, ProvisionedVolume,
+    VolumeRequest, outside_volumes, publish_capacity,
+};
+pub use propagation::share;
+pub use release::release;
+pub use subpath::bind as bind_subpath;
+pub(crate) use tokens::Tokens;
+
+/// The usual reason of events about volumes that are not ready.
+const FAILED_MOUNT: &str = "FailedMount";
+
+/// A volume as containers can have it.
+#[derive(Debug, Clone, Default)]
+struct Ready {
+    /// Where it is on the node.
+    path: PathBuf,
+    is_device: bool,
+    read_only: bool,
+    /// A group that containers need to have.
+    group: Option<i64>,
+    /// When it must be refreshed.
+    refresh_at: Option<Timestamp>,
+}
+
+/// The pod's volumes, ready to be mounted.
+#[derive(Debug, Clone, Default)]
+pub struct Mounted {
+    /// Where each volume is on the node.
+    pub paths: BTreeMap<String, PathBuf>,
+    /// Those that are devices, and no directories or files.
+    pub devices: BTreeSet<String>,
+    /// Those that no container may write to.
+    pub read_only: BTreeSet<String>,
+    /// Groups that containers have because of their volumes.
+    pub groups: BTreeSet<i64>,
+    /// When one of them must be renewed.
+    pub refresh_at: Option<Timestamp>,
+}
+
+/// Sets up and tears down volumes.
+pub struct Volumes {
+    kubelet_dir: KubeletDir,
+    pods_dir: PathBuf,
+    tokens: Arc<Tokens>,
+    drivers: Arc<Drivers>,
+    claims: Arc<Claims>,
+    csi_node: Arc<CsiNode>,
+}
+
+impl Volumes {
+    /// Volumes below `agent_dir`, as an earlier run of the agent has left them. `node` is this node's object.
+    pub fn open(
+        agent_dir: &Path,
+        client: kube::Client,
+        recorder: Recorder,
+        node: watch::Receiver<Arc<Node>>,
+        stop: &CancellationToken,
+    ) -> std::io::Result<Volumes> {
+        let kubelet_dir = KubeletDir::open(agent_dir)?;
+        let tokens = Arc::new(Tokens::new(client.clone()));
+        let drivers = Arc::new(Drivers::default());
+        for (name, driver) in built_in() {
+            drivers.add(name, driver);
+        }
+        let claims = Claims {
+            client: client.clone(),
+            recorder,
+            tokens: tokens.clone(),
+            node: node.clone(),
+            drivers: drivers.clone(),
+            policies: watch_csi_drivers(client.clone(), stop.clone()),
+            records: claims::Records::load(claims::VolumePaths::new(&kubelet_dir)),
+            locks: Default::default(),
+            usage_cache: Default::default(),
+        };
+        Ok(Volumes {
+            pods_dir: kubelet_dir.pods(),
+            kubelet_dir,
+            tokens,
+            drivers,
+            claims: Arc::new(claims),
+            csi_node: Arc::new(CsiNode::new(client, node)),
+        })
+    }
+
+    /// Looks after drivers and what they have on this node until `stop`.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        join3(
+            self.claims.clone().report_volumes_in_use(stop.clone()),
+            self.claims.clone().release_unused(stop.clone()),
+            self.csi_node.begin(&self.drivers, stop.clone()),
+        )
+        .await;
+    }
+
+    pub fn kubelet_dir(&self) -> &KubeletDir {
+        &self.kubelet_dir
+    }
+
+    /// The drivers of volumes that are here; those inside the agent are added before pods start.
+    pub fn drivers(&self) -> &Drivers {
+        &self.drivers
+    }
+
+    /// Whether the pod has this volume from a driver now.
+    pub fn has(&self, pod_uid: &str, volume: &str) -> bool {
+        self.claims.has(pod_uid, volume)
+    }
+
+    /// The volumes that the pod has from drivers, with how full they are.
+    pub async fn published(&self, pod_uid: &str) -> Vec<Published> {
+        self.claims.published(pod_uid).await
+    }
+
+    /// The directory that holds a directory for each pod.
+    pub fn pods_dir(&self) -> &Path {
+        &self.pods_dir
+    }
+
+    /// The directory of everything of a pod.
+    pub fn pod_dir(&self, uid: &str) -> PathBuf {
+        self.pods_dir.join(uid)
+    }
+
+    /// The uids of pods that have a directory here.
+    pub fn known_pods(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(&self.pods_dir)
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .map(|e| e.file_name().to_string_lossy().into_owned())
+            .collect()
+    }
+
+    /// Sets up all volumes that a container has, or brings their content up to date. None waits for another.
+    pub async fn set_up(
+        &self,
+        pod: &Pod,
+        sources: &Sources,
+        node: &NodeFields,
+    ) -> Result<Mounted, VolumeError> {
+        // Images come with the containers that have them: they may have to be pulled first.
+        let all = spec::volumes(pod).iter();
+        let all = all.filter(|v| v.image.is_none() && is_used(pod, &v.name));
+        let set_up = all.map(|volume| {
+            set_up_one(Request {
+                volumes: self,
+                plugin: plugin_name(volume).unwrap_or_default(),
+                pod,
+                volume,
+                sources,
+                node,
+            })
+        });
+        let mut mounted = Mounted::default();
+        // A volume that fails does not keep the others from being refreshed.
+        for result in join_all(set_up).await {
+            let (name, ready) = result?;
+            if ready.is_device {
+                mounted.devices.insert(name.clone());
+            }
+            if ready.read_only {
+                mounted.read_only.insert(name.clone());
+            }
+            mounted.groups.extend(ready.group);
+            mounted.paths.insert(name, ready.path);
+            let times = [mounted.refresh_at, ready.refresh_at];
+            mounted.refresh_at = times.into_iter().flatten().min();
+        }
+        Ok(mounted)
+    }
+
+    /// Tears down all volumes of the pod. Whatever is still mounted then keeps its data: nothing is removed behind a mount.
+    pub async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
+        self.tokens.forget(uid);
+        let directory = self.pod_dir(uid);
+        self.unmount(uid).await?;
+        blocking(move || {
+            mounts::unmount_below(&directory)?;
+            Ok(removal::remove_tree(&directory)?)
+        })
+        .await
+    }
+}
+
+async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), VolumeError> {
+    let name = &request.volume.name;
+    let Some(kind) = plugins::of(request.volume) else {
+        return Err(Failure::from(OperationError::NoPlugin).into_error(name));
+    };
+    let begun = Instant::now();
+    let ready = (kind.set_up)(request).await;
+    metrics::volume_set_up(kind.name, ready.is_ok(), begun.elapsed());
+    let ready = ready.map_err(|failure| failure.into_error(name))?;
+    Ok((name.clone(), ready))
+}
+
+/// Whether a container mounts the volume, has it as a device, or takes a variable from it.
+fn is_used(pod: &Pod, volume: &str) -> bool {
+    spec::every_container(pod).any(|container| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        let mut devices = container.volume_devices.iter().flatten();
+        let sources = container.env.iter().flatten().flat_map(|v| &v.value_from);
+        let mut files = sources.flat_map(|source| &source.file_key_ref);
+        files.any(|f| f.volume_name == volume)
+            || mounts.any(|m| m.name == volume)
+            || devices.any(|d| d.name == volume)
+    })
+}
+
+/// The drivers of types that need no plugin.
+fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
+    [
+        (claims::NFS, Arc::new(nfs::Nfs)),
+        (claims::LOCAL_PATH, Arc::new(local_path::LocalPath)),
+    ]
+}
+
+/// The CSIDriver objects, watched until `stop`.
+fn watch_csi_drivers(client: kube::Client, stop: CancellationToken) -> Store<CSIDriver> {
+    let (store, writer) = reflector::store();
+    let changes = watcher(Api::<CSIDriver>::all(client), watcher::Config::default());
+    let changes = reflector(writer, changes.backoff(node_io::WatchBackoff::default()));
+    tokio::spawn(async move {
+        let changes = changes.for_each(|change| {
+            if let Err(error) = change {
+                tracing::debug!(%error, "failed to watch CSIDrivers");
+            }
+            std::future::ready(())
+        });
+        tokio::select! {
+            () = changes => {}
+            () = stop.cancelled() => {}
+        }
+    });
+    store
+}
+
+/// The plugin's name, as the kubelet has it after `kubernetes.io/`.
+pub fn plugin_name(volume: &Volume) -> Option<&'static str> {
+    plugins::of(volume).map(|kind| kind.name)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, OperationError> + Send + 'static,
+) -> Result<T, OperationError> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// What volumes are made of, shared by all pods.
+pub type SharedVolumes = Arc<Volumes>;

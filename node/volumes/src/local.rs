@@ -1,0 +1,423 @@
+//! Local volumes: the claims of pods that need a disk and no storage system, kept by this agent in directories (`roots`).
+//!
+//! Each is a file of the claim's full size with a file system in it, behind a loop device; or a directory, where project quotas are
+//! switched on for the disk. Either way a volume that is full hurts nobody else, and what a claim was promised is there. The leader has
+//! volumes made, grown and deleted (`server/volumes.rs`); pods get them through the trait `Driver`, as any plugin's
+//! (`local/driver.rs`). All of it may be asked for twice, and after a crash.
+
+mod capacity;
+mod driver;
+pub(super) mod filesystem;
+mod folder;
+mod image;
+pub(super) mod loop_device;
+mod quota;
+mod report;
+mod roots;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use disk_space::DiskSpace;
+use node_core::config::AgentConfig;
+use node_core::mounts;
+use node_core::thresholds::Supply;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tonic::{Code, Status};
+
+use super::driver::Result;
+use super::exec::blocking;
+use super::usage::fs_usage;
+use capacity::{Reserved, rounded};
+use filesystem::Kind;
+use folder::{Description, Folders};
+use quota::{FIRST_PROJECT, Quotas};
+
+pub use report::{Dependencies, publish_capacity};
+pub use roots::outside_volumes;
+
+/// The driver's name, in StorageClasses as the provisioner.
+pub const NAME: &str = "local.xebec.io";
+const DIRECTORY: &str = "storage";
+/// What is in a volume's folder: a file with a file system, or else a directory with a quota.
+const IMAGE: &str = "image";
+const DATA: &str = "data";
+
+/// A volume that is to be there.
+#[derive(Debug, Clone)]
+pub struct VolumeRequest {
+    /// Its name, for ever.
+    pub handle: String,
+    pub bytes: u64,
+    /// Empty: what suits this node.
+    pub fs_type: String,
+    /// A raw device, without a file system.
+    pub block: bool,
+    /// `NAMESPACE/NAME` of the claim.
+    pub claim: String,
+}
+
+/// A volume that is there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProvisionedVolume {
+    /// How large it is: at least as large as was asked for.
+    pub bytes: u64,
+    /// None: a raw device.
+    pub fs_type: Option<String>,
+    /// Where its data is on this node.
+    pub path: PathBuf,
+    /// Whether pods can use all of it now, or only after it has been remounted.
+    pub ready: bool,
+}
+
+/// The volumes of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct LocalVolumes {
+    /// Where new volumes are made.
+    current: Arc<Node>,
+    /// Where they were made before.
+    earlier: Arc<[Arc<Node>]>,
+}
+
+/// The volumes of one directory.
+struct Node {
+    name: String,
+    folders: Folders,
+    keep: Reserved,
+    /// Of the disk on which the folders are stored.
+    quotas: Option<Quotas>,
+    next_project: AtomicU32,
+    /// Held from when the free space is looked at until it is taken.
+    space: Mutex<()>,
+    /// Held while somebody works on a volume.
+    busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    /// The capacity has changed.
+    changed: Notify,
+}
+
+impl LocalVolumes {
+    /// Takes over what earlier agents have left, and clears away what they left undone.
+    pub async fn open(config: &AgentConfig) -> Result<LocalVolumes> {
+        let keep = Reserved {
+            eviction: config.kubelet.eviction_hard.clone(),
+            system: config
+                .kubelet
+                .system_reserved
+                .value("ephemeral-storage")
+                .unwrap_or(0),
+        };
+        let (name, agent_dir) = (config.node_name.clone(), config.data_dir.clone());
+        let configured = config.local_storage_path.clone();
+        blocking(move || Self::open_roots(&name, &agent_dir, configured.as_deref(), &keep)).await
+    }
+
+    fn open_roots(
+        name: &str,
+        agent_dir: &Path,
+        configured: Option<&Path>,
+        keep: &Reserved,
+    ) -> Result<LocalVolumes> {
+        let roots = roots::open(agent_dir, configured)?;
+        let open = |root: &PathBuf| Node::open(name, root, keep.clone()).map(Arc::new);
+        let mut nodes = roots.iter().map(open).collect::<Result<Vec<_>>>()?;
+        // Two directories of one filesystem share its project ids.
+        let next = |node: &Arc<Node>| node.next_project.load(Ordering::Relaxed);
+        let next = nodes.iter().map(next).max().unwrap_or(FIRST_PROJECT);
+        let current = nodes.remove(0);
+        current.next_project.store(next, Ordering::Relaxed);
+        let earlier = nodes.into();
+        Ok(LocalVolumes { current, earlier })
+    }
+
+    /// Makes the volume, if it is not there yet.
+    pub async fn create(&self, request: VolumeRequest) -> Result<ProvisionedVolume> {
+        let handle = request.handle.clone();
+        self.work(&handle, move |node| node.create(&request)).await
+    }
+
+    /// Lets the volume have at least `bytes`, also while pods use it.
+    pub async fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
+        let own = handle.to_string();
+        self.work(handle, move |node| node.expand(&own, bytes))
+            .await
+    }
+
+    /// Deletes the volume with its data, unless it is still in use.
+    pub async fn delete(&self, handle: &str) -> Result<()> {
+        let own = handle.to_string();
+        self.work(handle, move |node| node.delete(&own)).await
+    }
+
+    /// Works on one volume, away from the threads that must not wait; one after the other.
+    async fn work<T: Send + 'static>(
+        &self,
+        handle: &str,
+        work: impl FnOnce(&Node) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (all, handle) = (self.clone(), handle.to_string());
+        blocking(move || {
+            let has_it = |node: &&Arc<Node>| node.folders.path(&handle).is_ok_and(|p| p.exists());
+            let nodes = [&all.current].into_iter();
+            let node = nodes.chain(&*all.earlier).find(has_it);
+            node.unwrap_or(&all.current).alone(&handle, work)
+        })
+        .await
+    }
+}
+
+impl Node {
+    fn open(name: &str, root: &Path, keep: Reserved) -> Result<Node> {
+        let folders = Folders::open(root)?;
+        for (device, file) in loop_device::below(folders.root()) {
+            let handle = file.parent().and_then(Path::file_name);
+            let handle = handle.unwrap_or_default().to_string_lossy();
+            // A raw device may be in a container's hands. Any other is kept by its mount, or by nobody.
+            let may_be_raw = match folders.read(&handle) {
+                Ok(found) => found.is_some_and(|found| found.fs_type.is_none()),
+                // Half made or half removed.
+                Err(status) => status.code() != Code::InvalidArgument,
+            };
+            if !may_be_raw && let Err(error) = loop_device::detach(&device, &file) {
+                tracing::warn!(
+                    error = error.message(),
+                    "failed to detach an unused loop device"
+                );
+            }
+        }
+        folders
+            .sweep()
+            .map_err(|e| Status::internal(format!("{}: {e}", root.display())))?;
+        let all = folders.all().into_iter();
+        let last = all.filter_map(|(_, volume)| volume.project).max();
+        Ok(Node {
+            name: name.to_string(),
+            quotas: Quotas::of(folders.root()),
+            next_project: AtomicU32::new(last.map_or(FIRST_PROJECT, |last| last + 1)),
+            folders,
+            keep,
+            space: Mutex::default(),
+            busy: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    fn alone<T>(&self, handle: &str, work: impl FnOnce(&Node) -> Result<T>) -> Result<T> {
+        let lock = self.busy.lock().entry(handle.into()).or_default().clone();
+        let done = {
+            let _held = lock.lock();
+            work(self)
+        };
+        drop(lock);
+        let mut busy = self.busy.lock();
+        // One is the table's own.
+        if busy.get(handle).is_some_and(|l| Arc::strong_count(l) == 1) {
+            busy.remove(handle);
+        }
+        done
+    }
+
+    fn create(&self, request: &VolumeRequest) -> Result<ProvisionedVolume> {
+        let handle = &request.handle;
+        if self.folders.read(handle)?.is_some() {
+            return self.expand(handle, request.bytes);
+        }
+        let description = self.plan(request)?;
+        // What a quota promises counts once the volume is there.
+        let alone = description.project.map(|_| self.space.lock());
+        let made = self.folders.create(handle, &description, |folder| {
+            let bytes = description.bytes;
+            match description.project {
+                Some(project) => self.make_directory(&folder.join(DATA), project, bytes),
+                None => self.make_image(&folder.join(IMAGE), kind_of(&description)?, bytes),
+            }
+        });
+        drop(alone);
+        self.changed.notify_one();
+        made?;
+        self.made(handle, description, true)
+    }
+
+    /// What a new volume will be.
+    fn plan(&self, request: &VolumeRequest) -> Result<Description> {
+        let (requested_type, claim) = (request.fs_type.as_str(), request.claim.clone());
+        let suits =
+            |quotas: &&Quotas| requested_type.is_empty() || requested_type == quotas.fs_type;
+        let quotas = self.quotas.as_ref().filter(|_| !request.block);
+        if let Some(quotas) = quotas.filter(suits) {
+            return Ok(Description {
+                bytes: rounded(request.bytes, 1)?,
+                fs_type: Some(quotas.fs_type.clone()),
+                project: Some(self.next_project.fetch_add(1, Ordering::Relaxed)),
+                claim,
+                used: false,
+            });
+        }
+        let kind = match requested_type {
+            _ if request.block => None,
+            "" => Some(filesystem::usual(request.bytes)),
+            name => Some(filesystem::kind(name)?),
+        };
+        Ok(Description {
+            bytes: rounded(request.bytes, kind.map_or(0, |kind| kind.least_bytes))?,
+            fs_type: kind.map(|kind| kind.name.to_string()),
+            claim,
+            ..Description::default()
+        })
+    }
+
+    fn make_image(&self, image: &Path, kind: Option<&Kind>, bytes: u64) -> Result<()> {
+        image::create(image)?;
+        self.take(image, bytes)?;
+        let Some(kind) = kind else { return Ok(()) };
+        kind.make(image)?;
+        // Some tools give back what they need not write.
+        self.take(image, bytes)
+    }
+
+    fn make_directory(&self, directory: &Path, project: u32, bytes: u64) -> Result<()> {
+        self.keep.admit(self.disk()?, bytes)?;
+        let made = std::fs::create_dir(directory);
+        made.map_err(|error| Status::internal(format!("{}: {error}", directory.display())))?;
+        let quotas = self.quotas()?;
+        quotas.mark(directory, project)?;
+        quotas.limit(project, bytes)
+    }
+
+    fn quotas(&self) -> Result<&Quotas> {
+        let message =
+            "project quotas are switched off for this node's disk, or setquota is missing";
+        self.quotas
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition(message))
+    }
+
+    fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
+        let mut description = self.folders.existing(handle)?;
+        let image = self.folders.path(handle)?.join(IMAGE);
+        let bytes = rounded(bytes, description.bytes)?;
+        if bytes > description.bytes {
+            match description.project {
+                Some(project) => {
+                    let _guard = self.space.lock();
+                    self.keep.admit(self.disk()?, bytes - description.bytes)?;
+                    self.quotas()?.limit(project, bytes)?;
+                }
+                None => self.take(&image, bytes)?,
+            }
+            description.bytes = bytes;
+            self.folders.describe(handle, &description)?;
+            self.changed.notify_one();
+        }
+        match self.fill(&image, &description) {
+            Err(status) if status.code() == Code::Unavailable => {
+                self.made(handle, description, false)
+            }
+            fs_usage => fs_usage.and_then(|()| self.made(handle, description, true)),
+        }
+    }
+
+    fn made(
+        &self,
+        handle: &str,
+        description: Description,
+        ready: bool,
+    ) -> Result<ProvisionedVolume> {
+        Ok(ProvisionedVolume {
+            bytes: description.bytes,
+            fs_type: description.fs_type,
+            path: self.folders.path(handle)?,
+            ready,
+        })
+    }
+
+    /// Lets a volume that is in use have all of its image. Any other gets it when it is mounted.
+    fn fill(&self, image: &Path, description: &Description) -> Result<()> {
+        let Some(device) = loop_device::of(image) else {
+            return Ok(());
+        };
+        loop_device::resize(&device)?;
+        match (kind_of(description)?, mount_of(&device)?) {
+            (Some(kind), Some(mount)) => kind.expand(&device, &mount.point),
+            _ => Ok(()),
+        }
+    }
+
+    fn delete(&self, handle: &str) -> Result<()> {
+        let folder = self.folders.path(handle)?;
+        let (image, data) = (folder.join(IMAGE), Path::new(handle).join(DATA));
+        let in_use =
+            || Status::failed_precondition(format!("volume {handle} is still in use on this node"));
+        let device = loop_device::of(&image);
+        let name = device.as_deref().and_then(Path::file_name);
+        // A directory with a quota, a file system, a raw device that a pod has, or what a pod has mounted in its volume.
+        let is_user = |mount: &mounts::Mount| {
+            mount.root.ends_with(&data)
+                || Some(Path::new(&mount.source)) == device.as_deref()
+                || name.is_some() && mount.root.file_name() == name
+                || mount.point.starts_with(&folder)
+        };
+        let mounts = mounts::below(Path::new("/"))?;
+        if mounts.iter().any(is_user) {
+            return Err(in_use());
+        }
+        if let Some(device) = device {
+            loop_device::detach(&device, &image)?;
+            if loop_device::of(&image).is_some() {
+                return Err(in_use());
+            }
+        }
+        // What cannot be read any more can still be deleted.
+        let found = self.folders.read(handle).ok().flatten();
+        let project = found.and_then(|found| found.project);
+        self.folders.remove(handle)?;
+        if let (Some(project), Some(quotas)) = (project, &self.quotas) {
+            quotas.limit(project, 0)?;
+        }
+        self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Lets the file have all its blocks, if the node can spare them. What it has already stays.
+    fn take(&self, image: &Path, bytes: u64) -> Result<()> {
+        let _guard = self.space.lock();
+        image::reserve(image, bytes, |more| self.keep.admit(self.disk()?, more))
+    }
+
+    /// The disk on which volumes are stored. What quotas promise is not free, though nothing is there yet.
+    fn disk(&self) -> Result<Supply> {
+        let all = self.folders.all().into_iter();
+        let with_quota = all.filter(|(_, volume)| volume.project.is_some());
+        let rest = |handle: String| {
+            let usage = fs_usage(&self.folders.path(&handle).ok()?.join(DATA)).ok()?;
+            u64::try_from(usage.bytes?.available).ok()
+        };
+        let promised: u64 = with_quota.filter_map(|(handle, _)| rest(handle)).sum();
+        let disk = DiskSpace::of(self.folders.root());
+        let disk = disk.map_err(|error| Status::internal(error.to_string()))?;
+        let free = disk.bytes.available;
+        Ok(Supply {
+            free: free.saturating_sub(promised),
+            all: disk.bytes.total,
+        })
+    }
+}
+
+fn kind_of(description: &Description) -> Result<Option<&'static Kind>> {
+    description
+        .fs_type
+        .as_deref()
+        .map(filesystem::kind)
+        .transpose()
+}
+
+fn mount_of(device: &Path) -> Result<Option<mounts::Mount>> {
+    let all = mounts::below(Path::new("/"))?;
+    let is_it = |mount: &mounts::Mount| Path::new(&mount.source) == device;
+    Ok(all.into_iter().find(is_it))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! How much of the node's disk may become volumes: what is free, less what pods, images and logs need. Pure.
+//!
+//! An image takes its whole size at once, so what was promised to claims is not free any more.
+
+use node_core::thresholds::{Resource, Supply, Thresholds};
+use tonic::Status;
+
+use crate::driver::Result;
+
+const MIB: u64 = 1 << 20;
+/// What volumes leave free above the mark at which the node reports DiskPressure, unless the mark itself is lower: the next image
+/// or log line must not take the node there.
+const MAX_HEADROOM_BYTES: u64 = 2 << 30;
+
+/// What volumes must leave alone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Reserved {
+    pub(super) eviction: Thresholds,
+    /// Bytes that the administrator holds back for the system.
+    pub(super) system: u64,
+}
+
+impl Reserved {
+    /// Bytes that new volumes may still take, in whole MiB.
+    pub(super) fn capacity(&self, disk: Supply) -> u64 {
+        let pressure = self.eviction.least(Resource::Disk, disk.all);
+        let keep = pressure + pressure.min(MAX_HEADROOM_BYTES) + self.system;
+        disk.free.saturating_sub(keep) / MIB * MIB
+    }
+
+    /// Refuses what would not leave the node its reserve.
+    pub(super) fn admit(&self, disk: Supply, bytes: u64) -> Result<()> {
+        let capacity = self.capacity(disk);
+        if bytes <= capacity {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "not enough free storage on this node: {} are needed, {} are left for volumes",
+            text(bytes.div_ceil(unit(bytes)), unit(bytes)),
+            text(capacity / unit(capacity), unit(capacity))
+        )))
+    }
+}
+
+/// A claim's size as an image has it: whole MiB, at least what the file system needs.
+pub(super) fn rounded(bytes: u64, least: u64) -> Result<u64> {
+    let whole = bytes.max(least).checked_next_multiple_of(MIB);
+    // Files end at the largest signed number.
+    let whole = whole.filter(|bytes| i64::try_from(*bytes).is_ok());
+    whole
+        .ok_or_else(|| Status::invalid_argument(format!("{bytes} bytes are too many for a volume")))
+}
+
+/// In which unit an amount is shown: roughly, so that the same trouble has the same words a second later.
+fn unit(bytes: u64) -> u64 {
+    const GIB: u64 = 1 << 30;
+    if bytes < 4 * GIB { MIB } else { GIB }
+}
+
+fn text(amount: u64, unit: u64) -> String {
+    format!("{amount}{}", if unit == MIB { "Mi" } else { "Gi" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn the_node_keeps_its_reserve() {
+        let check = |all: u64, free: u64, system: u64, expect: u64| {
+            let eviction = "nodefs.available<5%".parse().expect("valid");
+            let capacity = Reserved { eviction, system }.capacity(Supply { free, all });
+            assert_eq!(capacity, expect, "{free} of {all}");
+        };
+        check(20 * GIB, 10 * GIB, 0, 8 * GIB);
+        check(200 * GIB, 100 * GIB, 0, 88 * GIB);
+        check(200 * GIB, 100 * GIB, 5 * GIB, 83 * GIB);
+        check(200 * GIB, 12 * GIB, 0, 0);
+        check(200 * GIB, 12 * GIB + MIB + 1, 0, MIB);
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused_with_both_numbers() {
+        let disk = Supply {
+            free: 10 * GIB,
+            all: 20 * GIB,
+        };
+        let eviction = "nodefs.available<5%".parse().expect("valid");
+        let keep = Reserved {
+            eviction,
+            system: 0,
+        };
+        assert!(keep.admit(disk, 8 * GIB).is_ok());
+        let refused = keep.admit(disk, 9 * GIB).expect_err("too much");
+        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(
+            refused.message(),
+            "not enough free storage on this node: 9Gi are needed, 8Gi are left for volumes"
+        );
+    }
+
+    #[test]
+    fn sizes_are_whole_and_possible() {
+        let check = |bytes, expect| assert_eq!(rounded(bytes, 16 * MIB).ok(), expect, "{bytes}");
+        check(1, Some(16 * MIB));
+        check(GIB, Some(GIB));
+        check(GIB + 1, Some(GIB + MIB));
+        check(i64::MAX as u64, None);
+        check(u64::MAX, None);
+    }
+}

@@ -1,0 +1,275 @@
+//! The file systems that a local volume may have: how each is made, checked and grown, with what suits a database.
+//!
+//! It must not know where images are stored or who uses them.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use node_io::find_program;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use tonic::Status;
+
+use crate::driver::Result;
+use crate::exec::{outcome, outcome_with, run, text};
+
+const MIB: u64 = 1 << 20;
+/// How much of a file is read to find out how large its file system is, in bytes.
+const HEAD_BYTES: usize = 2048;
+/// Bit of CAP_SYS_RESOURCE, without which the kernel lets no ext4 grow that is mounted.
+const SYS_RESOURCE: u32 = 24;
+
+/// One type of file system.
+pub(super) struct Kind {
+    /// As `fsType` has it.
+    pub(super) name: &'static str,
+    /// The smallest that its tools make.
+    pub(super) least_bytes: u64,
+    /// What makes it. Nothing is given back to the host below: the blocks were reserved.
+    make: (&'static str, &'static [&'static str]),
+    /// How many bytes the file system counts as its own, by what stands at its beginning.
+    size: fn(&[u8]) -> Option<u64>,
+}
+
+static KINDS: [Kind; 2] = [
+    Kind {
+        name: "ext4",
+        least_bytes: 16 * MIB,
+        // Whole pages as blocks, however small; none held back for root, who is no administrator here; inode tables and journal
+        // written now and not while a database works; after an error nothing more is written.
+        make: (
+            "mkfs.ext4",
+            &[
+                "-q",
+                "-F",
+                "-b",
+                "4096",
+                "-m",
+                "0",
+                "-e",
+                "remount-ro",
+                "-E",
+                "nodiscard,lazy_itable_init=0,lazy_journal_init=0",
+            ],
+        ),
+        size: ext4_size,
+    },
+    Kind {
+        name: "xfs",
+        least_bytes: 300 * MIB,
+        make: ("mkfs.xfs", &["-q", "-f", "-K"]),
+        size: xfs_size,
+    },
+];
+
+/// The type that a StorageClass or a volume asks for.
+pub(super) fn kind(name: &str) -> Result<&'static Kind> {
+    let found = KINDS.iter().find(|kind| kind.name == name);
+    found.ok_or_else(|| {
+        let known: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
+        let known = known.join(" or ");
+        Status::invalid_argument(format!("fsType {name:?} is not possible: {known}"))
+    })
+}
+
+/// The type for those who ask for none: ext4, or what grows in use where ext4 cannot.
+pub(super) fn usual(bytes: u64) -> &'static Kind {
+    let [ext4, xfs] = &KINDS;
+    let has_tools = || {
+        ["mkfs.xfs", "xfs_growfs"]
+            .map(find_program)
+            .iter()
+            .all(Option::is_some)
+    };
+    match can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() {
+        true => ext4,
+        false => xfs,
+    }
+}
+
+fn can_expand_ext4_online() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
+    let effective = line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok());
+    effective.is_none_or(|effective| effective & (1 << SYS_RESOURCE) != 0)
+}
+
+impl Kind {
+    /// Makes an empty file system on the file.
+    pub(super) fn make(&self, image: &Path) -> Result<()> {
+        let (program, arguments) = self.make;
+        let all = [arguments, &[text(image)?]].concat();
+        run(program, &all).map(drop)
+    }
+
+    /// Makes a file system ready that nobody has mounted: repairs what a crash left, and lets it fill its file. Returns whether it must
+    /// `expand` once it is mounted.
+    pub(super) fn prepare(&self, image: &Path) -> Result<bool> {
+        if self.name != "ext4" {
+            // xfs repairs itself when it is mounted, and grows only then.
+            return self.needs_expansion(image);
+        }
+        let (path, locked) = (text(image)?, lock(image)?);
+        check(&locked, &["-p", path])?;
+        if self.needs_expansion(image)? {
+            check(&locked, &["-f", "-p", path])?;
+            let (code, message) = outcome_with(&locked, "resize2fs", &[path])?;
+            if code != 0 {
+                return Err(Status::internal(message));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the file has space for more than the file system counts as its own.
+    fn needs_expansion(&self, image: &Path) -> Result<bool> {
+        let read = || {
+            let file = File::open(image)?;
+            let mut head = vec![0; HEAD_BYTES];
+            file.read_exact_at(&mut head, 0)?;
+            Ok::<_, std::io::Error>(((self.size)(&head), file.metadata()?.len()))
+        };
+        let (own, all) =
+            read().map_err(|e| Status::internal(format!("{}: {e}", image.display())))?;
+        let own = own.ok_or_else(|| {
+            let message = format!(
+                "{} holds no {} file system any more",
+                image.display(),
+                self.name
+            );
+            Status::data_loss(message)
+        })?;
+        Ok(own + MIB <= all)
+    }
+
+    /// See [`expand_mounted`].
+    pub(super) fn expand(&self, device: &Path, mounted_at: &Path) -> Result<()> {
+        expand_mounted(self.name, device, mounted_at)
+    }
+}
+
+/// Lets a mounted file system fill its device. Fails with `Unavailable` where the kernel allows that only to one that is not mounted.
+pub(crate) fn expand_mounted(fs_type: &str, device: &Path, mounted_at: &Path) -> Result<()> {
+    match fs_type {
+        "xfs" => run("xfs_growfs", &["-d", text(mounted_at)?]).map(drop),
+        "btrfs" => run("btrfs", &["filesystem", "resize", "max", text(mounted_at)?]).map(drop),
+        "ext3" | "ext4" => match outcome("resize2fs", &[text(device)?])? {
+            (0, _) => Ok(()),
+            (_, message) if message.contains("Permission denied") => Err(Status::unavailable(
+                "the agent lacks CAP_SYS_RESOURCE, so ext4 grows only when no pod has it mounted",
+            )),
+            (_, message) => Err(Status::internal(message)),
+        },
+        other => Err(Status::invalid_argument(format!(
+            "a file system of the type {other} cannot be expanded: only ext3, ext4, xfs and btrfs"
+        ))),
+    }
+}
+
+/// Keeps all others from an image that nobody has mounted: programs that have outlived their agent may be at work on it.
+fn lock(image: &Path) -> Result<File> {
+    let message = |error: &dyn std::fmt::Display| format!("{}: {error}", image.display());
+    let file = File::open(image).map_err(|error| Status::internal(message(&error)))?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(Errno::WOULDBLOCK) => Err(Status::unavailable(message(&"another program is using it"))),
+        Err(error) => Err(Status::internal(message(&error))),
+    }
+}
+
+/// Lets e2fsck repair what it can without being asked.
+fn check(locked: &File, arguments: &[&str]) -> Result<()> {
+    match outcome_with(locked, "e2fsck", arguments)? {
+        // 1: errors were corrected.
+        (0 | 1, _) => Ok(()),
+        (_, message) => Err(Status::data_loss(format!(
+            "the volume's file system has errors that need manual repair: {message}"
+        ))),
+    }
+}
+
+fn little_endian(bytes: &[u8], at: usize) -> Option<u64> {
+    let four = bytes.get(at..at + 4)?.try_into().ok()?;
+    Some(u32::from_le_bytes(four).into())
+}
+
+/// Its superblock begins at byte 1024.
+fn ext4_size(head: &[u8]) -> Option<u64> {
+    const MAGIC: [u8; 2] = [0x53, 0xef];
+    const WIDE: u64 = 0x80;
+    let own = head.get(1024..)?;
+    if own.get(0x38..0x3a)? != MAGIC {
+        return None;
+    }
+    let is_wide = little_endian(own, 0x60)? & WIDE != 0;
+    let high = if is_wide {
+        little_endian(own, 0x150)?
+    } else {
+        0
+    };
+    let blocks = (high << 32) | little_endian(own, 4)?;
+    let block_bytes = 1024_u64.checked_shl(little_endian(own, 0x18)?.try_into().ok()?)?;
+    blocks.checked_mul(block_bytes)
+}
+
+fn xfs_size(head: &[u8]) -> Option<u64> {
+    let rest = head.strip_prefix(b"XFSB")?;
+    let block_bytes = u32::from_be_bytes(rest.get(..4)?.try_into().ok()?);
+    let blocks = u64::from_be_bytes(rest.get(4..12)?.try_into().ok()?);
+    blocks.checked_mul(block_bytes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn types_that_are_not_possible_are_refused_with_those_that_are() {
+        assert_eq!(kind("xfs").map(|k| k.name).ok(), Some("xfs"));
+        let refused = kind("btrfs").err().expect("refused");
+        assert_eq!(
+            refused.message(),
+            "fsType \"btrfs\" is not possible: ext4 or xfs"
+        );
+    }
+
+    /// Each is made as its row says, and found to be as large as its file.
+    #[test]
+    fn sizes_are_read_as_the_tools_write_them() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let image = directory.path().join("image");
+        for kind in &KINDS {
+            if find_program(kind.make.0).is_none() {
+                skip::because(skip::missing_tool(kind.make.0));
+                continue;
+            }
+            let file = File::create(&image).expect("a file");
+            file.set_len(kind.least_bytes).expect("a size");
+            kind.make(&image).expect("made");
+            assert!(
+                !kind.needs_expansion(&image).expect("read"),
+                "{}",
+                kind.name
+            );
+            file.set_len(2 * kind.least_bytes).expect("a size");
+            assert!(kind.needs_expansion(&image).expect("read"), "{}", kind.name);
+            if kind.name == "ext4" {
+                let other = lock(&image).expect("locked");
+                kind.prepare(&image).expect_err("somebody is at work");
+                drop(other);
+            }
+            let grows = kind.prepare(&image).expect("prepared");
+            assert_eq!(
+                kind.needs_expansion(&image).expect("read"),
+                grows,
+                "{}",
+                kind.name
+            );
+            file.set_len(0).expect("emptied");
+            file.set_len(kind.least_bytes).expect("a size");
+            let lost = kind.needs_expansion(&image).expect_err("nothing is on it");
+            assert_eq!(lost.code(), tonic::Code::DataLoss);
+        }
+    }
+}

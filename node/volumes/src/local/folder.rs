@@ -1,0 +1,227 @@
+//! The folder of each local volume: `HANDLE/` with its data and a description.
+//!
+//! A volume is made beside its final path (`.new-HANDLE`) and then renamed; it is renamed (`.gone-HANDLE`) before it is removed. So a crash
+//! leaves a whole volume or none, and `sweep` removes the rest. It must not know what the data are.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use node_core::removal::remove_tree;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use crate::driver::Result;
+
+const DESCRIPTION: &str = "volume.json";
+const NEW: &str = ".new-";
+const GONE: &str = ".gone-";
+/// As names of PersistentVolumes.
+const MAX_HANDLE_BYTES: usize = 253;
+
+/// What is known of a volume besides its data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Description {
+    /// What the claim was promised.
+    pub(super) bytes: u64,
+    /// None: a raw device.
+    pub(super) fs_type: Option<String>,
+    /// `NAMESPACE/NAME` of the claim that it was made for: whoever looks here for lost data reads this.
+    #[serde(default)]
+    pub(super) claim: String,
+    /// The quota that holds it to its size; none for an image, which cannot grow by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) project: Option<u32>,
+    /// Whether a pod may have written to it.
+    #[serde(default)]
+    pub(super) used: bool,
+}
+
+/// The folders of all volumes.
+pub(super) struct Folders {
+    root: PathBuf,
+}
+
+/// The status for an error at this path.
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> Status {
+    let path = path.display().to_string();
+    move |error| match error.kind() {
+        io::ErrorKind::StorageFull => Status::resource_exhausted(format!("{path}: {error}")),
+        _ => Status::internal(format!("{path}: {error}")),
+    }
+}
+
+/// The folders of all volumes below `root`, also of those whose description is damaged.
+pub(super) fn volumes_in(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let all = std::fs::read_dir(root)?.flatten().map(|entry| entry.path());
+    Ok(all.filter(|path| path.join(DESCRIPTION).exists()).collect())
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Between two steps the machine may go down; tests make it go down here.
+fn step() -> io::Result<()> {
+    #[cfg(test)]
+    tests::perhaps_crash()?;
+    Ok(())
+}
+
+impl Folders {
+    /// Folders below `root`, which is made where it is missing; only the administrator may look into it.
+    pub(super) fn open(root: &Path) -> Result<Folders> {
+        let mut private = DirBuilder::new();
+        private.recursive(true).mode(0o700);
+        private.create(root).map_err(failed(root))?;
+        let root = root.canonicalize().map_err(failed(root))?;
+        Ok(Folders { root })
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The folder of a volume, be it there or not.
+    pub(super) fn path(&self, handle: &str) -> Result<PathBuf> {
+        let is_name = |c: u8| c.is_ascii_alphanumeric() || b"-._".contains(&c);
+        let begins = handle
+            .bytes()
+            .next()
+            .is_some_and(|c| c.is_ascii_alphanumeric());
+        match begins && handle.len() <= MAX_HANDLE_BYTES && handle.bytes().all(is_name) {
+            true => Ok(self.root.join(handle)),
+            false => Err(Status::invalid_argument(format!(
+                "{handle:?} is not a valid handle of a local volume"
+            ))),
+        }
+    }
+
+    /// The volume's description; none if there is no such volume.
+    pub(super) fn read(&self, handle: &str) -> Result<Option<Description>> {
+        let path = self.path(handle)?.join(DESCRIPTION);
+        match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text)
+                .map(Some)
+                .map_err(|error| Status::data_loss(format!("{}: {error}", path.display()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failed(&path)(error)),
+        }
+    }
+
+    /// The volume's description.
+    pub(super) fn existing(&self, handle: &str) -> Result<Description> {
+        let absent = || Status::not_found(format!("volume {handle} is not on this node"));
+        self.read(handle)?.ok_or_else(absent)
+    }
+
+    /// All volumes that can be read.
+    pub(super) fn all(&self) -> Vec<(String, Description)> {
+        let entries = std::fs::read_dir(&self.root)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let one = |name: String| Some((name.clone(), self.read(&name).ok()??));
+        names.filter_map(one).collect()
+    }
+
+    /// Makes a volume that is not there yet; `fill` puts its data into the folder, and onto the disk.
+    pub(super) fn create(
+        &self,
+        handle: &str,
+        description: &Description,
+        fill: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<()> {
+        let location = self.path(handle)?;
+        let beside = self.root.join(format!("{NEW}{handle}"));
+        remove_tree(&beside).map_err(failed(&beside))?;
+        let made = self.make(&location, &beside, description, fill);
+        if made.is_err() && step().is_ok() {
+            let _ = remove_tree(&beside);
+        }
+        made
+    }
+
+    fn make(
+        &self,
+        location: &Path,
+        beside: &Path,
+        description: &Description,
+        fill: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<()> {
+        let failed = failed(location);
+        let mut private = DirBuilder::new();
+        private.mode(0o700).create(beside).map_err(&failed)?;
+        step().map_err(&failed)?;
+        fill(beside)?;
+        step().map_err(&failed)?;
+        let rest = || {
+            write(beside, description)?;
+            step()?;
+            std::fs::rename(beside, location)?;
+            step()?;
+            sync(&self.root)
+        };
+        rest().map_err(failed)
+    }
+
+    /// Replaces the description of a volume.
+    pub(super) fn describe(&self, handle: &str, description: &Description) -> Result<()> {
+        let location = self.path(handle)?;
+        write(&location, description).map_err(failed(&location))
+    }
+
+    /// Removes a volume with all that it holds; one that is not there is gone already.
+    pub(super) fn remove(&self, handle: &str) -> Result<()> {
+        let (location, gone) = (
+            self.path(handle)?,
+            self.root.join(format!("{GONE}{handle}")),
+        );
+        let work = || {
+            remove_tree(&gone)?;
+            step()?;
+            match std::fs::rename(&location, &gone) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                renamed => renamed?,
+            }
+            step()?;
+            sync(&self.root)?;
+            step()?;
+            remove_tree(&gone)
+        };
+        work().map_err(failed(&location))
+    }
+
+    /// Removes what a crash has left half made or half removed. To be called before anything else is.
+    pub(super) fn sweep(&self) -> io::Result<()> {
+        for entry in std::fs::read_dir(&self.root)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            if name.starts_with(NEW) || name.starts_with(GONE) {
+                let path = entry.path();
+                tracing::info!(path = %path.display(), "removing the remains of a local volume");
+                if let Err(error) = remove_tree(&path) {
+                    tracing::warn!(%error, path = %path.display(), "failed to remove the remains of a local volume; retrying at the next start");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A crash leaves the old text or the new one.
+fn write(folder: &Path, description: &Description) -> io::Result<()> {
+    let mut draft = atomic_file::Draft::create(&folder.join(DESCRIPTION), 0o600)?;
+    draft.append(&serde_json::to_vec_pretty(description)?)?;
+    step()?;
+    draft.finish()?;
+    step()
+}
+
+#[cfg(test)]
+#[path = "folder_tests.rs"]
+mod tests;

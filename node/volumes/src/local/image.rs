@@ -1,0 +1,50 @@
+//! The file behind a volume: made once, with all its blocks reserved. It must not know what is in it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
+use tonic::Status;
+
+use super::folder;
+use crate::driver::Result;
+
+/// Makes an empty file. One that is there is somebody's data.
+pub(super) fn create(image: &Path) -> Result<()> {
+    let mut new = File::options();
+    let new = new.write(true).create_new(true).mode(0o600).open(image);
+    let new = new.map_err(folder::failed(image))?;
+    // btrfs would write each changed block elsewhere, where none is reserved. Others know no such flag and need none.
+    if let Ok(flags) = ioctl_getflags(&new) {
+        let _ = ioctl_setflags(&new, flags | IFlags::NOCOW);
+    }
+    Ok(())
+}
+
+/// Lets the file have all its blocks, if `admit` agrees to so many new bytes. What it has already stays.
+pub(super) fn reserve(
+    image: &Path,
+    bytes: u64,
+    admit: impl FnOnce(u64) -> Result<()>,
+) -> Result<()> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::StorageFull => Status::resource_exhausted(error.to_string()),
+        _ => Status::internal(format!(
+            "reserve {bytes} bytes in {}: {error}",
+            image.display()
+        )),
+    };
+    let file = File::options().read(true).write(true).open(image);
+    let file = file.map_err(failed)?;
+    let before = file.metadata().map_err(failed)?;
+    admit(bytes.saturating_sub(before.blocks() * 512))?;
+    let taken = fallocate(&file, FallocateFlags::empty(), 0, bytes);
+    taken.map_err(|error| {
+        // Whatever part of it was taken is given back.
+        let _ = file.set_len(before.len());
+        failed(error.into())
+    })?;
+    file.sync_all().map_err(failed)
+}

@@ -1,0 +1,105 @@
+//! Loop devices: a file as a disk.
+//!
+//! The kernel knows which file stands behind which device, so nothing is noted elsewhere: what an agent attached, the next one finds. A
+//! device that nobody has open may get another file at any moment, so whoever works on one holds it.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use tonic::Status;
+
+use crate::driver::Result;
+use crate::exec::{run, text};
+
+const BLOCK_DEVICES: &str = "/sys/block";
+
+/// A device that stays its file's as long as this lives.
+#[derive(Debug)]
+pub(super) struct LoopDevice {
+    pub(super) device: PathBuf,
+    _open: File,
+}
+
+/// Devices and the files behind them, of all files below `root`.
+pub fn below(root: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let entries = std::fs::read_dir(BLOCK_DEVICES);
+    let entries = entries.into_iter().flatten().flatten();
+    let one = |entry: std::fs::DirEntry| {
+        let file = file_behind(&entry.file_name())?;
+        let device = Path::new("/dev").join(entry.file_name());
+        file.starts_with(root).then_some((device, file))
+    };
+    entries.filter_map(one).collect()
+}
+
+fn file_behind(name: &OsStr) -> Option<PathBuf> {
+    let location = Path::new(BLOCK_DEVICES).join(name);
+    let file = std::fs::read_to_string(location.join("loop/backing_file")).ok()?;
+    let file = file.trim_end_matches('\n').trim_end_matches(" (deleted)");
+    Some(PathBuf::from(file))
+}
+
+/// The device that a file is attached to.
+pub(super) fn of(file: &Path) -> Option<PathBuf> {
+    below(file).into_iter().next().map(|(device, _)| device)
+}
+
+/// Holds the device, if the file is behind it still.
+fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
+    let open = match File::open(device) {
+        // It is just being freed.
+        Err(error) if error.raw_os_error() == Some(libc::ENXIO) => return Ok(None),
+        open => open.map_err(|e| Status::internal(format!("{}: {e}", device.display())))?,
+    };
+    let now = file_behind(device.file_name().unwrap_or_default());
+    let attached = LoopDevice {
+        device: device.to_path_buf(),
+        _open: open,
+    };
+    Ok((now.as_deref() == Some(file)).then_some(attached))
+}
+
+/// Attaches the file, if it is not attached already.
+pub(super) fn attach(file: &Path) -> Result<LoopDevice> {
+    let device = match of(file) {
+        Some(device) => device,
+        None => attach_new_device(file)?,
+    };
+    let attached = hold(&device, file)?;
+    attached.ok_or_else(|| Status::unavailable(format!("{} was just freed", device.display())))
+}
+
+fn attach_new_device(file: &Path) -> Result<PathBuf> {
+    let device = run("losetup", &["--find", "--show", text(file)?])?;
+    // Past the host's page cache: what is in it would be there twice. A file system that cannot do it goes on without.
+    if let Err(error) = run("losetup", &["--direct-io=on", &device]) {
+        tracing::debug!(device, error = error.message(), "no direct I/O");
+    }
+    let device = PathBuf::from(device);
+    keep_blocks(&device);
+    Ok(device)
+}
+
+/// Blocks that a file system frees stay the file's: `fstrim` would give them back to the host, where others take them.
+fn keep_blocks(device: &Path) {
+    let name = device.file_name().unwrap_or_default();
+    let limit = Path::new(BLOCK_DEVICES).join(name);
+    if let Err(error) = std::fs::write(limit.join("queue/discard_max_bytes"), "0") {
+        tracing::debug!(device = %device.display(), %error, "failed to disable discard on a loop device");
+    }
+}
+
+/// Lets the device be as large as its file.
+pub(super) fn resize(device: &Path) -> Result<()> {
+    run("losetup", &["--set-capacity", text(device)?]).map(drop)
+}
+
+/// Frees the device, if the file is behind it still: now, or as soon as nobody has it open.
+pub fn detach(device: &Path, file: &Path) -> Result<()> {
+    match hold(device, file)? {
+        Some(attached) => run("losetup", &["--detach", text(&attached.device)?]).map(drop),
+        // The kernel itself was faster, when the last mount ended.
+        None => Ok(()),
+    }
+}

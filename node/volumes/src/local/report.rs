@@ -1,0 +1,162 @@
+//! Reports the node's capacity for volumes: as an annotation of its own Node object, from which the leader makes
+//! CSIStorageCapacity objects. Thus nodes need no permissions beyond a kubelet's.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node as NodeObject;
+use kube::api::{Api, Patch, PatchParams};
+use node_core::api::message;
+use node_core::config::AgentConfig;
+use serde_json::json;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::{LocalVolumes, Node};
+
+/// Bytes that new volumes may take.
+const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
+/// Volumes that no pod ever had, joined by commas. Nobody may know of them any more: a leader went down before it could write down
+/// what it had asked for.
+const UNUSED: &str = "local.xebec.io/unused-volumes";
+/// The other volumes as `HANDLE=NAMESPACE/CLAIM`, joined by commas. The leader warns of those without a PersistentVolume.
+const USED: &str = "local.xebec.io/used-volumes";
+/// A Node's annotations hold 256 KiB in all.
+const MAX_USED: usize = 400;
+/// How often the disk is looked at: images, logs and pods fill it as well.
+const LOOK_PERIOD: Duration = Duration::from_secs(60);
+/// Volumes come in groups, and are used at once: all that happens within this time is reported together.
+const BATCH_WINDOW: Duration = Duration::from_secs(1);
+/// A change of less than this share of the capacity is not reported, nor one of less than so many bytes.
+const MIN_CHANGE_DIVISOR: u64 = 16;
+const MIN_CHANGE_BYTES: u64 = 256 << 20;
+
+/// What the capacity report needs from the rest of the agent.
+pub struct Dependencies {
+    pub config: Arc<AgentConfig>,
+    pub client: kube::Client,
+    pub local_volumes: LocalVolumes,
+    pub node: watch::Sender<Arc<NodeObject>>,
+}
+
+/// What is reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct CapacityReport {
+    capacity: u64,
+    unused: String,
+    used: String,
+}
+
+/// Keeps the annotations true until `stop`.
+pub async fn publish_capacity(deps: std::sync::Arc<Dependencies>, stop: CancellationToken) {
+    let volumes = deps.local_volumes.clone();
+    let nodes: Api<NodeObject> = Api::all(deps.client.clone());
+    let mut own = deps.node.subscribe();
+    let work = async {
+        loop {
+            let reported = CapacityReport::read(deps.node.borrow().metadata.annotations.as_ref());
+            let now = volumes.report().await;
+            if now.is_significant(reported.as_ref()) {
+                let unused = Some(&now.unused).filter(|names| !names.is_empty());
+                let used = Some(&now.used).filter(|names| !names.is_empty());
+                let annotations = json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used});
+                let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+                let name = &deps.config.node_name;
+                match nodes.patch(name, &PatchParams::default(), &patch).await {
+                    Ok(node) => drop(deps.node.send_replace(std::sync::Arc::new(node))),
+                    Err(error) => tracing::warn!(
+                        error = message(&error),
+                        "failed to report the capacity for local volumes"
+                    ),
+                }
+            }
+            tokio::select! {
+                () = tokio::time::sleep(LOOK_PERIOD) => {}
+                // A restore takes the annotations back, or the whole Node.
+                Ok(()) = own.changed() => tokio::time::sleep(BATCH_WINDOW).await,
+                () = volumes.current.changed.notified() => tokio::time::sleep(BATCH_WINDOW).await,
+            }
+        }
+    };
+    tokio::select! { () = work => {}, () = stop.cancelled() => {} }
+}
+
+impl LocalVolumes {
+    async fn report(&self) -> CapacityReport {
+        let all = self.clone();
+        let report = tokio::task::spawn_blocking(move || all.current.report(&all.earlier));
+        report.await.unwrap_or_default()
+    }
+}
+
+impl Node {
+    fn report(&self, earlier: &[std::sync::Arc<Node>]) -> CapacityReport {
+        let mut all = self.folders.all();
+        all.extend(earlier.iter().flat_map(|node| node.folders.all()));
+        all.sort_by(|a, b| a.0.cmp(&b.0));
+        let (used, unused): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, volume)| volume.used);
+        let unused: Vec<_> = unused.into_iter().map(|(handle, _)| handle).collect();
+        let used = used.iter().take(MAX_USED);
+        let used: Vec<_> = used
+            .map(|(handle, volume)| format!("{handle}={}", volume.claim))
+            .collect();
+        CapacityReport {
+            capacity: self.disk().map_or(0, |disk| self.keep.capacity(disk)),
+            unused: unused.join(","),
+            used: used.join(","),
+        }
+    }
+}
+
+impl CapacityReport {
+    fn read(annotations: Option<&BTreeMap<String, String>>) -> Option<CapacityReport> {
+        let annotations = annotations?;
+        Some(CapacityReport {
+            capacity: annotations.get(CAPACITY_ANNOTATION)?.parse().ok()?,
+            unused: annotations.get(UNUSED).cloned().unwrap_or_default(),
+            used: annotations.get(USED).cloned().unwrap_or_default(),
+        })
+    }
+
+    /// Whether this is worth a write.
+    fn is_significant(&self, reported: Option<&CapacityReport>) -> bool {
+        reported.is_none_or(|reported| {
+            let change = self.capacity.abs_diff(reported.capacity);
+            let runs_out = (self.capacity == 0) != (reported.capacity == 0);
+            self.unused != reported.unused
+                || self.used != reported.used
+                || runs_out
+                || change >= MIN_CHANGE_BYTES.max(reported.capacity / MIN_CHANGE_DIVISOR)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn small_changes_are_not_written() {
+        let report = |capacity, unused: &str| CapacityReport {
+            capacity,
+            unused: unused.into(),
+            used: String::new(),
+        };
+        let check = |now: CapacityReport, reported: Option<CapacityReport>, expect| {
+            assert_eq!(
+                now.is_significant(reported.as_ref()),
+                expect,
+                "{now:?} {reported:?}"
+            );
+        };
+        check(report(0, ""), None, true);
+        check(report(100 * GIB, ""), Some(report(101 * GIB, "")), false);
+        check(report(100 * GIB, ""), Some(report(110 * GIB, "")), true);
+        check(report(GIB, ""), Some(report(GIB + 1, "")), false);
+        check(report(0, ""), Some(report(1 << 20, "")), true);
+        check(report(GIB, "pvc-1"), Some(report(GIB, "")), true);
+    }
+}

@@ -1,0 +1,111 @@
+//! The directories that hold local volumes: the one for new volumes, and earlier ones for as long as they have any.
+//!
+//! Each directory outside the data directory is recorded and gets a marker file. One that is recorded and has no marker is on a disk that
+//! is not mounted: its volumes must not count as lost, nor new ones be made below the mount point.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tonic::Status;
+
+use super::DIRECTORY;
+use super::folder::{Folders, failed, volumes_in};
+use crate::driver::Result;
+
+/// In the agent's directory, a path on each line.
+const RECORD: &str = "storage-paths";
+const MARKER: &str = ".xebec-volumes";
+
+/// The directories outside the data directory that have been used.
+fn recorded(agent_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match std::fs::read_to_string(agent_dir.join(RECORD)) {
+        Ok(text) => {
+            let lines = text.lines().filter(|line| !line.is_empty());
+            Ok(lines.map(PathBuf::from).collect())
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The folders of the volumes that are outside the data directory.
+pub fn outside_volumes(agent_dir: &Path) -> Vec<PathBuf> {
+    let roots = recorded(agent_dir).unwrap_or_default().into_iter();
+    let roots = roots.filter_map(|root| root.canonicalize().ok());
+    roots
+        .flat_map(|root| volumes_in(&root).unwrap_or_default())
+        .collect()
+}
+
+/// The directory for new volumes, then the others; each once, whatever links lead to it.
+pub(super) fn open(agent_dir: &Path, configured: Option<&Path>) -> Result<Vec<PathBuf>> {
+    let record = agent_dir.join(RECORD);
+    let before = recorded(agent_dir).map_err(failed(&record))?;
+    if let Some(missing) = before.iter().find(|root| !root.join(MARKER).exists()) {
+        return Err(Status::unavailable(format!(
+            "the local volumes in {} are missing: mount their disk, or remove that line from {}",
+            missing.display(),
+            record.display()
+        )));
+    }
+    let default = agent_dir.join(DIRECTORY);
+    let (mut roots, mut keep) = (Vec::<PathBuf>::new(), Vec::new());
+    let earlier = before.iter().map(PathBuf::as_path);
+    for path in configured.into_iter().chain([&*default]).chain(earlier) {
+        let folders = Folders::open(path)?;
+        let is_needed = roots.is_empty() || !volumes_in(path).map_err(failed(path))?.is_empty();
+        if is_needed && !roots.iter().any(|root| root == folders.root()) {
+            roots.push(folders.root().to_owned());
+            keep.extend((path != default).then(|| path.to_owned()));
+        }
+    }
+    if keep != before {
+        let write = |path: &Path, text: String| {
+            atomic_file::write(path, text, 0o600).map_err(|error| failed(path)(error.source))
+        };
+        for root in keep.iter().filter(|root| !before.contains(root)) {
+            write(&root.join(MARKER), String::new())?;
+        }
+        let lines = keep.iter().map(|root| format!("{}\n", root.display()));
+        write(&record, lines.collect())?;
+    }
+    Ok(roots)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_remembered_while_it_has_volumes() {
+        let scratch = tempfile::tempdir().unwrap();
+        let base = scratch.path().canonicalize().unwrap();
+        let roots = |configured: Option<&str>| {
+            let all = open(&base, configured.map(|name| base.join(name)).as_deref())?;
+            let names = all.iter().map(|root| root.strip_prefix(&base).unwrap());
+            let names: Vec<_> = names.map(|name| name.to_string_lossy()).collect();
+            Result::Ok(names.join(" "))
+        };
+        let add_volume = |root: &str| {
+            std::fs::create_dir(base.join(root).join("v")).unwrap();
+            std::fs::write(base.join(root).join("v/volume.json"), "damaged").unwrap();
+        };
+        assert_eq!(roots(None).unwrap(), "storage");
+        assert!(!base.join(RECORD).exists());
+        add_volume("storage");
+        assert_eq!(roots(Some("a")).unwrap(), "a storage");
+        assert_eq!(roots(Some("b")).unwrap(), "b storage");
+        add_volume("b");
+        assert_eq!(roots(None).unwrap(), "storage b");
+        assert_eq!(roots(Some("storage/../b")).unwrap(), "b storage");
+        assert_eq!(roots(Some("b")).unwrap(), "b storage");
+
+        // The disk is not mounted.
+        std::fs::rename(base.join("b"), base.join("away")).unwrap();
+        std::fs::create_dir(base.join("b")).unwrap();
+        for configured in [Some("b"), None] {
+            let message = roots(configured).unwrap_err().message().to_owned();
+            assert!(message.contains("/b are missing: mount"), "{message}");
+        }
+    }
+}

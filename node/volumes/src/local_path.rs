@@ -1,0 +1,186 @@
+//! PersistentVolumes of the type `local`: a directory of this node, or a disk, which is formatted if nothing is on it.
+//!
+//! Upstream: `pkg/volume/local`.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use node_core::mounts;
+use tonic::Status;
+
+use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
+use super::exec::{blocking, outcome, run, text};
+use super::local::filesystem::expand_mounted;
+use super::usage::fs_usage;
+
+/// What a disk gets on which nothing is, as the kubelet formats it.
+const DEFAULT_FS_TYPE: &str = "ext4";
+/// How much at either end of a disk identifies what is on it, in bytes.
+const SIGNATURE_BYTES: u64 = 2 << 20;
+
+/// The driver of `local` PersistentVolumes. A volume's context has its `path`.
+pub(super) struct LocalPath;
+
+#[async_trait]
+impl Driver for LocalPath {
+    async fn info(&self) -> Result<NodeInfo> {
+        Ok(NodeInfo::default())
+    }
+
+    async fn capabilities(&self) -> Result<Capabilities> {
+        Ok(Capabilities {
+            stage: true,
+            usage: true,
+            expand: true,
+            ..Capabilities::default()
+        })
+    }
+
+    /// Mounts a disk. A directory needs nothing.
+    async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
+        let (path, access_type) = (path(volume)?, volume.access_type.clone());
+        let staging = staging.to_path_buf();
+        blocking(move || match access_type {
+            AccessType::Mount { fs_type, flags, .. } if is_disk(&path)? => {
+                mount(&path, &fs_type, &flags, &staging)
+            }
+            _ => Ok(()),
+        })
+        .await
+    }
+
+    async fn unstage(&self, _: &str, staging: &Path) -> Result<()> {
+        let staging = staging.to_path_buf();
+        blocking(move || mounts::unmount(&staging).map_err(Status::from)).await
+    }
+
+    async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
+        let (path, access_type) = (path(volume)?, volume.access_type.clone());
+        let target = target.clone();
+        blocking(move || publish(&path, &access_type, &target)).await
+    }
+
+    async fn unpublish(&self, _: &str, path: &Path) -> Result<()> {
+        let path = path.to_path_buf();
+        blocking(move || mounts::cleanup_mount_point(&path).map_err(Status::from)).await
+    }
+
+    /// The administrator has enlarged the disk; its file system follows. A directory and a raw device need nothing.
+    async fn expand(&self, volume: &VolumeUse, target: &Target, _: i64) -> Result<i64> {
+        let (path, staging) = (path(volume)?, target.staging.clone().unwrap_or_default());
+        blocking(move || {
+            if let Some(mount) = mounts::at(&staging)? {
+                expand_mounted(&mount.fs_type, &path, &staging)?;
+            }
+            Ok(0)
+        })
+        .await
+    }
+
+    async fn usage(&self, _: &str, target: &Target) -> Result<Usage> {
+        let path = target.path.clone();
+        blocking(move || fs_usage(&path)).await
+    }
+}
+
+fn path(volume: &VolumeUse) -> Result<PathBuf> {
+    let path = volume.context.get("path").filter(|text| !text.is_empty());
+    let path = path.ok_or_else(|| Status::invalid_argument("a local volume needs a path"))?;
+    Ok(PathBuf::from(path))
+}
+
+fn is_disk(path: &Path) -> Result<bool> {
+    let about = std::fs::metadata(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Status::not_found(format!("path \"{}\" does not exist", path.display()))
+        }
+        _ => Status::internal(format!("{}: {error}", path.display())),
+    })?;
+    Ok(about.file_type().is_block_device())
+}
+
+fn publish(path: &Path, access_type: &AccessType, target: &Target) -> Result<()> {
+    let failed = |error| Status::internal(format!("{}: {error}", target.path.display()));
+    let is_disk = is_disk(path)?;
+    let from = match (access_type, is_disk, &target.staging) {
+        (AccessType::Block, false, _) => {
+            let message = format!("{} is not a block device", path.display());
+            return Err(Status::invalid_argument(message));
+        }
+        (AccessType::Mount { .. }, true, Some(staging)) => staging.as_path(),
+        _ => path,
+    };
+    match access_type {
+        AccessType::Block => {
+            let mut options = File::options();
+            let file = options.create(true).append(true).open(&target.path);
+            file.map(drop).map_err(failed)?;
+        }
+        AccessType::Mount { .. } => std::fs::create_dir_all(&target.path).map_err(failed)?,
+    }
+    mounts::bind(from, &target.path, target.read_only).map_err(Status::from)
+}
+
+/// Mounts the disk, after it was formatted if it is empty.
+fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result<()> {
+    if mounts::at(staging)?.is_some() {
+        return Ok(());
+    }
+    let disk = text(disk)?;
+    if is_empty(disk)? {
+        let fs_type = Some(fs_type).filter(|name| !name.is_empty());
+        format(disk, fs_type.unwrap_or(DEFAULT_FS_TYPE))?;
+    }
+    let mut arguments = vec![disk, text(staging)?];
+    let options = flags.join(",");
+    if !options.is_empty() {
+        arguments.extend(["-o", &options]);
+    }
+    if !fs_type.is_empty() {
+        arguments.extend(["-t", fs_type]);
+    }
+    run("mount", &arguments).map(drop)
+}
+
+/// Whether nothing is on the disk that anybody knows, not even partitions.
+fn is_empty(disk: &str) -> Result<bool> {
+    const NOTHING_FOUND: i32 = 2;
+    let look = || -> Result<bool> { Ok(outcome("blkid", &["-p", disk])?.0 == NOTHING_FOUND) };
+    if !look()? {
+        return Ok(false);
+    }
+    // It says the same of a disk that it could not open or read: what is there may be data.
+    read_ends(Path::new(disk)).map_err(|error| {
+        Status::internal(format!(
+            "{disk} cannot be read, so it is not formatted: {error}"
+        ))
+    })?;
+    look()
+}
+
+/// Fails where the disk does.
+fn read_ends(disk: &Path) -> io::Result<()> {
+    let mut disk = File::open(disk)?;
+    let size = disk.seek(SeekFrom::End(0))?;
+    for begin in [0, size.saturating_sub(SIGNATURE_BYTES)] {
+        disk.seek(SeekFrom::Start(begin))?;
+        io::copy(&mut disk.by_ref().take(SIGNATURE_BYTES), &mut io::sink())?;
+    }
+    Ok(())
+}
+
+fn format(disk: &str, fs_type: &str) -> Result<()> {
+    tracing::info!(disk, fs_type, "formatting an empty disk");
+    let arguments: &[&str] = match fs_type {
+        "ext3" | "ext4" => &["-F", "-m0", disk],
+        _ => &[disk],
+    };
+    run(&format!("mkfs.{fs_type}"), arguments).map(drop)
+}
+
+#[cfg(test)]
+#[path = "local_path_tests.rs"]
+mod tests;

@@ -1,0 +1,30 @@
+//! What a volume plugin is asked to set up.
+
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use node_core::fieldref::NodeFields;
+use node_core::objects::Sources;
+
+use super::Volumes;
+
+/// A volume that a pod wants to have.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(super) volumes: &'a Volumes,
+    pub(super) pod: &'a Pod,
+    pub(super) volume: &'a Volume,
+    pub(super) sources: &'a Sources,
+    pub(super) node: &'a NodeFields,
+    /// The name of the plugin.
+    pub(super) plugin: &'static str,
+}
+
+impl Request<'_> {
+    /// The volume's own directory, named as the kubelet names it.
+    pub(super) fn directory(&self) -> PathBuf {
+        let pod = self.volumes.pod_dir(node_core::spec::uid(self.pod));
+        let kind = format!("kubernetes.io~{}", self.plugin);
+        pod.join("volumes").join(kind).join(&self.volume.name)
+    }
+}

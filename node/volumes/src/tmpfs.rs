@@ -1,0 +1,35 @@
+//! Memory filesystems for volumes that must not reach a disk or ask for huge pages.
+
+use std::path::Path;
+
+use nix::mount::MsFlags;
+use node_core::mounts;
+use node_core::mounts::MountError;
+
+/// Mounts a tmpfs, of `limit` bytes if given, unless one is there already. True if it is new; its mode is then 1777.
+pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, MountError> {
+    mount_once(path, "tmpfs", limit.map(|bytes| format!("size={bytes}")))
+}
+
+/// Mounts huge pages of `size` bytes each, unless they are there already. True if they are new; their mode is then 0777.
+pub(super) fn mount_huge_pages(path: &Path, size: i64) -> Result<bool, MountError> {
+    mount_once(
+        path,
+        "hugetlbfs",
+        Some(format!("pagesize={size},mode=0777")),
+    )
+}
+
+fn mount_once(path: &Path, kind: &str, options: Option<String>) -> Result<bool, MountError> {
+    if mounts::is_mount_point(path)? {
+        return Ok(false);
+    }
+    let (none, options) = (MsFlags::empty(), options.as_deref());
+    nix::mount::mount(Some(kind), path, Some(kind), none, options)
+        .map(|()| true)
+        .map_err(|source| MountError::Mount {
+            fs_type: kind.into(),
+            target: path.into(),
+            source,
+        })
+}

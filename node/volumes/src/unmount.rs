@@ -1,0 +1,20 @@
+//! Unmounts the volumes of a pod that stays on the node through a shutdown. Its directory and its `emptyDir`s remain.
+
+use node_core::mounts;
+
+use super::{OperationError, Volumes, blocking};
+
+impl Volumes {
+    /// Has the drivers unpublish the pod's volumes. The next set-up brings them back.
+    pub async fn unmount(&self, uid: &str) -> Result<(), OperationError> {
+        let parts = self.pod_dir(uid).join("volume-subpaths");
+        // A driver could not let go of a volume of which a part is mounted elsewhere.
+        blocking(move || Ok(mounts::unmount_below(&parts)?)).await?;
+        self.claims.tear_down(uid).await
+    }
+
+    /// Waits until every volume that no pod has is unstaged.
+    pub async fn unstaged(&self) {
+        self.claims.unstaged().await;
+    }
+}
