@@ -30,6 +30,12 @@ use count::Counter;
 
 pub use count::{BUCKETS, Durations, ProbeCounts, probe_counts};
 
+/// How often a check is tried that cannot be made.
+const TRIES: usize = 3;
+/// A container of up to this age that is not ready is probed again soon, as the kubelet does with each status update.
+const QUICK_RETRY_AGE: Duration = Duration::from_secs(2);
+const QUICK_RETRY: Duration = Duration::from_secs(1);
+
 /// Which of a container's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -243,18 +249,33 @@ impl Task {
         if self.kind != Kind::Startup && startup_done.wait_for(|done| *done).await.is_err() {
             return;
         }
-        let age = self.deps.clock.now().duration_since(self.started_at);
-        let delay = seconds(self.probe.initial_delay_seconds, 0)
-            .saturating_sub(age.try_into().unwrap_or_default());
-        tokio::time::sleep(delay).await;
-        let mut ticks = tokio::time::interval(seconds(self.probe.period_seconds, 10));
+        let period = seconds(self.probe.period_seconds, 10);
+        let mut delay = seconds(self.probe.initial_delay_seconds, 0);
+        // The kubelet's first probe comes about one period after the start, and manifests rely on that time.
+        if self.kind == Kind::Liveness {
+            delay = delay.max(period);
+        }
+        tokio::time::sleep(delay.saturating_sub(self.age())).await;
+        let mut is_early = self.kind == Kind::Startup && delay.is_zero() && self.age() < period;
+        let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut streak = Streak::default();
         let counter = Counter::new(&self.pod, &self.container_spec.name, self.kind.name());
         loop {
             ticks.tick().await;
             let begun = Instant::now();
-            let outcome = Box::pin(self.once()).await;
+            let outcome = Box::pin(self.check()).await;
+            if std::mem::take(&mut is_early) && outcome != Outcome::Success {
+                continue;
+            }
+            let outcome = self.record(outcome);
+            if self.kind == Kind::Readiness
+                && streak.last != Some(true)
+                && outcome != Some(true)
+                && self.age() < QUICK_RETRY_AGE
+            {
+                ticks.reset_after(QUICK_RETRY);
+            }
             counter.count(outcome, begun.elapsed());
             let Some(success) = outcome else {
                 continue;
@@ -284,18 +305,40 @@ impl Task {
         }
     }
 
-    /// One check: success, failure, or nothing to go by.
-    async fn once(&self) -> Option<bool> {
+    /// How long the container has run.
+    fn age(&self) -> Duration {
+        self.deps
+            .clock
+            .now()
+            .duration_since(self.started_at)
+            .try_into()
+            .unwrap_or_default()
+    }
+
+    async fn check(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1);
-        let outcome = check::check(
-            &*self.deps.runtime,
-            &self.probe,
-            &self.container_spec,
-            &self.id,
-            &self.pod_ip,
-            limit,
-        )
-        .await;
+        let (runtime, container) = (&*self.deps.runtime, &self.container_spec);
+        let once = || {
+            check::check(
+                runtime,
+                &self.probe,
+                container,
+                &self.id,
+                &self.pod_ip,
+                limit,
+            )
+        };
+        for _ in 1..TRIES {
+            match once().await {
+                Outcome::Unknown(_) => {}
+                outcome => return outcome,
+            }
+        }
+        once().await
+    }
+
+    /// Records an Event unless all is well. Returns success, failure, or none if the check could not be made.
+    fn record(&self, outcome: Outcome) -> Option<bool> {
         let name = Some(self.container_spec.name.as_str());
         match outcome {
             Outcome::Success => Some(true),

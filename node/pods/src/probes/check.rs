@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Container, Probe};
+use node_core::fieldref::quote;
 use tokio::net::TcpStream;
 use tonic::Code;
 
@@ -15,7 +16,7 @@ use crate::probes::http_get;
 use crate::probes::http_get::Target;
 
 /// How probes name themselves to the container.
-const USER_AGENT: &str = "kube-probe/1.36";
+pub(super) const USER_AGENT: &str = "kube-probe/1.36";
 /// The longest output that an event shows, in bytes.
 const OUTPUT_LIMIT: usize = 10 * 1024;
 
@@ -83,7 +84,7 @@ pub(super) async fn check(
 }
 
 async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
-    let begun = Instant::now();
+    let (begun, line) = (Instant::now(), quote(&command.join(" ")));
     match runtime.exec_sync(id, command, limit).await {
         Ok(response) if response.exit_code == 0 => Outcome::Success,
         Ok(response) => {
@@ -95,9 +96,9 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
             output.truncate(end.unwrap_or(0));
             Outcome::Failure(output)
         }
-        Err(status) if timed_out(&status, begun.elapsed() >= limit) => {
-            Outcome::Failure(format!("command timed out after {limit:?}"))
-        }
+        Err(status) if timed_out(&status, begun.elapsed() >= limit) => Outcome::Failure(format!(
+            "command timed out: {line} timed out after {limit:?}"
+        )),
         Err(status) => Outcome::Unknown(node_runtime::cri::describe(&status)),
     }
 }
@@ -138,9 +139,9 @@ async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcom
     )
     .await
     {
-        Ok(Ok(true)) => Outcome::Success,
-        Ok(Ok(false)) => {
-            Outcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())
+        Ok(Ok("SERVING")) => Outcome::Success,
+        Ok(Ok(status)) => {
+            Outcome::Failure(format!("service unhealthy (responded with {status:?})"))
         }
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure(format!(

@@ -17,9 +17,6 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// `SERVING` of the protocol.
-const SERVING: i32 = 1;
-
 /// Why a health check got no response, in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
 pub enum GrpcHealthError {
@@ -32,18 +29,23 @@ pub enum GrpcHealthError {
     },
     #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
     Unimplemented(tonic::Status),
-    #[error("{}", node_runtime::cri::describe(.0))]
+    #[error("error: health rpc probe failed: {}", node_runtime::cri::describe(.0))]
     Call(tonic::Status),
 }
 
-/// Whether the service says that it serves.
-pub async fn check(host: &str, port: u16, service: String) -> Result<bool, GrpcHealthError> {
+/// The status that the service reports.
+pub async fn check(
+    host: &str,
+    port: u16,
+    service: String,
+) -> Result<&'static str, GrpcHealthError> {
     let authority = if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
         format!("{host}:{port}")
     };
-    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?;
+    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
+        .user_agent(super::check::USER_AGENT)?;
     let channel = endpoint
         .connect()
         .await
@@ -61,5 +63,10 @@ pub async fn check(host: &str, port: u16, service: String) -> Result<bool, GrpcH
                 tonic::Code::Unimplemented => GrpcHealthError::Unimplemented(status),
                 _ => GrpcHealthError::Call(status),
             })?;
-    Ok(response.into_inner().status == SERVING)
+    Ok(match response.into_inner().status {
+        1 => "SERVING",
+        2 => "NOT_SERVING",
+        3 => "SERVICE_UNKNOWN",
+        _ => "UNKNOWN",
+    })
 }
