@@ -30,7 +30,7 @@ use tracing::Instrument;
 
 use crate::admission::{Admitter, Rejection};
 use crate::interfaces::Dependencies;
-use crate::pod::{Desired, Progress, Wakers, Worker};
+use crate::pod::{Desired, Progress, Wakers, Worker, checkpoint};
 
 pub(crate) use static_source::StaticPod;
 
@@ -62,7 +62,7 @@ impl Handle {
         let status = self.wakers.progress.borrow().status.clone();
         match status {
             Some(status) => Arc::new(Pod {
-                status: Some(status.as_ref().clone()),
+                status: Some(checkpoint::with_claims(&pod, &status)),
                 ..pod.as_ref().clone()
             }),
             None => pod,
@@ -256,11 +256,16 @@ impl PodSet for Pods {
     }
 
     fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let mut found = self.list();
-        found.retain(|p| spec::namespace(p) == namespace && spec::name(p) == name);
-        found
-            .into_iter()
-            .max_by_key(|p| (p.metadata.creation_timestamp.clone(), p.status.is_some()))
+        let is_named = |handle: &&Handle| {
+            let pod = &handle.desired.borrow().pod;
+            spec::namespace(pod) == namespace && spec::name(pod) == name
+        };
+        let handles = self.handles.lock();
+        let found = handles
+            .values()
+            .filter(is_named)
+            .map(Handle::with_local_status);
+        found.max_by_key(|p| (p.metadata.creation_timestamp.clone(), p.status.is_some()))
     }
 
     fn is_synced(&self) -> bool {

@@ -38,7 +38,7 @@ pub struct Sandbox {
 }
 
 /// One container of the pod, running or dead.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Container {
     pub id: String,
     pub(crate) sandbox_id: String,
@@ -57,6 +57,7 @@ pub struct Container {
     pub(crate) pod_restarts: u32,
     pub hash: String,
     pub log_path: String,
+    pub(crate) user: Option<cri::LinuxContainerUser>,
 }
 
 /// A time of the runtime (nanoseconds since 1970; 0 for never).
@@ -99,6 +100,7 @@ impl Container {
             pod_restarts: annotation(POD_RESTARTS).parse().unwrap_or(0),
             hash: annotation(labels::CONTAINER_HASH),
             log_path: status.log_path.clone(),
+            user: status.user.clone().and_then(|user| user.linux),
         }
     }
 

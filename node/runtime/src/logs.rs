@@ -23,7 +23,9 @@ pub fn log_path(name: &str, restart_count: u32) -> String {
 }
 
 fn link_path(namespace: &str, pod: &str, container: &str, id: &str) -> PathBuf {
-    Path::new(LINKS).join(format!("{pod}_{namespace}_{container}-{id}.log"))
+    // A file name has at most 255 bytes, and these names are ASCII.
+    let name = format!("{pod}_{namespace}_{container}-{id}");
+    Path::new(LINKS).join(format!("{name:.251}.log"))
 }
 
 /// Links a container's log to where log collectors look.
@@ -97,12 +99,13 @@ pub fn tail_text(path: &Path, lines: usize, limit: usize) -> String {
     String::from_utf8_lossy(&out[cut..]).into_owned()
 }
 
-fn read_end(path: &Path, limit: u64) -> std::io::Result<Vec<u8>> {
+/// The last `limit` bytes of a file.
+pub fn read_end(path: &Path, limit: u64) -> std::io::Result<Vec<u8>> {
     let mut file = std::fs::File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(limit)))?;
     let mut data = Vec::new();
-    file.read_to_end(&mut data)?;
+    file.take(limit).read_to_end(&mut data)?;
     Ok(data)
 }
 

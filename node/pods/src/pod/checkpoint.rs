@@ -18,12 +18,7 @@ pub fn read(directory: &Path) -> Option<Pod> {
 pub(super) fn write(directory: &Path, pod: &Pod, status: &PodStatus) -> io::Result<()> {
     let mut pod = pod.clone();
     pod.metadata.managed_fields = None;
-    let theirs = pod.status.unwrap_or_default();
-    pod.status = Some(PodStatus {
-        resource_claim_statuses: theirs.resource_claim_statuses,
-        extended_resource_claim_status: theirs.extended_resource_claim_status,
-        ..status.clone()
-    });
+    pod.status = Some(with_claims(&pod, status));
     let draft = directory.join(DRAFT_NAME);
     let mut options = std::fs::File::options();
     // Its variables may hold passwords.
@@ -31,4 +26,15 @@ pub(super) fn write(directory: &Path, pod: &Pod, status: &PodStatus) -> io::Resu
     let text = serde_json::to_vec(&pod)?;
     options.open(&draft)?.write_all(&text)?;
     std::fs::rename(draft, directory.join(FILE_NAME))
+}
+
+/// The worker's status with the claims that the control plane has written into the pod's.
+pub(crate) fn with_claims(pod: &Pod, status: &PodStatus) -> PodStatus {
+    let theirs = pod.status.as_ref();
+    PodStatus {
+        resource_claim_statuses: theirs.and_then(|s| s.resource_claim_statuses.clone()),
+        extended_resource_claim_status: theirs
+            .and_then(|s| s.extended_resource_claim_status.clone()),
+        ..status.clone()
+    }
 }

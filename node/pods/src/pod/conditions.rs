@@ -66,7 +66,7 @@ pub fn conditions(
     let containers_ready = containers_ready(pod, status);
     let drafts = [
         ready_to_start(pod, observed),
-        initialized(pod, observed, status, previous),
+        initialized(pod, status, previous),
         ready(pod, &containers_ready),
         containers_ready,
         ConditionState::yes("PodScheduled"),
@@ -162,12 +162,7 @@ fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
     }
 }
 
-fn initialized(
-    pod: &Pod,
-    observed: &Observed,
-    status: &PodStatus,
-    previous: &PodStatus,
-) -> ConditionState {
+fn initialized(pod: &Pod, status: &PodStatus, previous: &PodStatus) -> ConditionState {
     let statuses = status
         .init_container_statuses
         .as_deref()
@@ -198,10 +193,10 @@ fn initialized(
             ..ConditionState::yes("Initialized")
         };
     }
-    // A restart of all containers does not undo it.
+    // Init containers that run again do not undo it.
     let mut before = previous.conditions.iter().flatten();
     let was = before.any(|c| c.type_ == "Initialized" && c.status == "True");
-    if incomplete.is_empty() || (was && observed.pod_restarts > 0) {
+    if incomplete.is_empty() || was {
         return ConditionState::yes("Initialized");
     }
     let message = format!(

@@ -68,7 +68,7 @@ fn usable_sandbox<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a Sandbox> 
 /// Clears the old sandbox away and creates a new one, unless nothing would run in it.
 fn replace_sandbox(pod: &Pod, observed: &Observed) -> Vec<Action> {
     let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
-    if attempt > 0 && !anything_to_run(pod, observed) {
+    if !anything_to_run(pod, observed) {
         return vec![Action::Finish];
     }
     let mut actions: Vec<Action> = observed
@@ -104,8 +104,8 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
             Some(last) if last.state == State::Exited => {
                 observed.has_successor(last) || spec::restarts_after(pod, c, last.exit_code)
             }
-            Some(_) => spec::restart_policy(pod) != "Never",
-            None => true,
+            Some(last) if last.state != State::Created => spec::restarts_when_unhealthy(pod, c),
+            _ => true,
         });
     let init_failed = spec::init_containers(pod).iter().any(|c| {
         observed

@@ -56,6 +56,7 @@ fn container(notation: &str) -> Container {
         hash: String::new(),
         pod_restarts: 0,
         log_path: String::new(),
+        user: None,
     }
 }
 
@@ -306,4 +307,25 @@ fn a_hung_container_that_exits_with_0_is_restarted() {
     let mut ended = observed(&["a 0"]);
     ended.intents.interrupted.insert("id-a".into());
     assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
+}
+
+#[test]
+fn an_init_container_in_an_unknown_state_is_not_started_twice() {
+    for init in [
+        json!({"name": "i"}),
+        json!({"name": "i", "restartPolicy": "Always"}),
+    ] {
+        let spec = json!({"initContainers": [init], "containers": [{"name": "a"}]});
+        let expected =
+            "kill i (Init container is in \"unknown\" state, try killing it before restart)";
+        check(spec, &["i unknown"], expected);
+    }
+}
+
+#[test]
+fn an_init_container_that_ran_out_of_memory_has_failed() {
+    let spec = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}));
+    let mut ended = observed(&["i 0"]);
+    ended.containers[0].reason = "OOMKilled".into();
+    assert_eq!(text(&decide(&spec, &ended, at(200))), "start i 1");
 }

@@ -83,21 +83,31 @@ fn ordinary(
             resize::decide(pod, container, c, observed, actions);
             return Progress::Pending;
         }
+        Some(c) if c.state == State::Exited && observed.has_successor(c) => {}
+        // The kernel may have killed only a child of its shell.
+        Some(c) if c.succeeded() && c.reason == "OOMKilled" => {
+            if !spec::restarts_when_unhealthy(pod, container) {
+                return Progress::Failed;
+            }
+        }
         Some(c) if c.succeeded() => return Progress::Initialized,
         Some(c) if c.failed() && !spec::restarts_after(pod, container, c.exit_code) => {
             return Progress::Failed;
         }
         Some(c) if c.state == State::Unknown => {
-            let message = format!(
-                "Init container {} is in unknown state, try killing it before restart",
-                c.name
-            );
-            actions.push(kill(c, KillReason::Unknown, message));
+            actions.push(kill_unknown(c));
+            return Progress::Pending;
         }
         _ => {}
     }
     actions.push(start(pod, container, observed, now));
     Progress::Pending
+}
+
+/// It may still run, so its successor waits.
+fn kill_unknown(container: &Container) -> Action {
+    let message = "Init container is in \"unknown\" state, try killing it before restart";
+    kill(container, KillReason::Unknown, message.into())
 }
 
 /// Keeps a sidecar running; true once what comes after it may start.
@@ -110,7 +120,10 @@ fn sidecar(
     actions: &mut Vec<Action>,
 ) -> bool {
     let Some(running) = last.filter(|c| c.state == State::Running) else {
-        actions.push(start(pod, container, observed, now));
+        actions.push(match last {
+            Some(c) if c.state == State::Unknown => kill_unknown(c),
+            _ => start(pod, container, observed, now),
+        });
         return false;
     };
     let probes = observed.probe(running);

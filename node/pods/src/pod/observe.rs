@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_cri::v1 as cri;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::jiff::Timestamp;
 use node_core::{labels, spec};
 
@@ -48,7 +48,7 @@ impl Observer {
             deps,
             dead: HashMap::new(),
             sandboxes: HashMap::new(),
-            newest: HashMap::new(),
+            newest: last_reported(pod),
         }
     }
 
@@ -113,6 +113,8 @@ impl Observer {
         sandbox
             .ips
             .sort_by_key(|ip| ip.contains(':') != self.ipv6_first);
+        // The API accepts one address of each family.
+        sandbox.ips.dedup_by_key(|ip| ip.contains(':'));
         if sandbox.host_network || !sandbox.ips.is_empty() {
             self.sandboxes.insert(item.id.clone(), sandbox.clone());
         }
@@ -131,13 +133,66 @@ impl Observer {
         };
         let mut container = Container::from_cri(&status, &item.pod_sandbox_id);
         if container.state == State::Exited {
-            if let Some(message) = termination_message(&status) {
-                container.message = message;
+            if let Some(message) = termination_message(&status).filter(|m| !m.is_empty()) {
+                if !container.message.is_empty() {
+                    container.message += ": ";
+                }
+                container.message += &message;
             }
             self.dead.insert(item.id.clone(), container.clone());
         }
         Ok(Some(container))
     }
+}
+
+/// The containers that have run according to the pod's status: the runtime may have lost them while no agent ran.
+fn last_reported(pod: &Pod) -> HashMap<String, Container> {
+    let status = pod.status.iter().filter(|_| !spec::has_ended(pod));
+    let lists = status.flat_map(|s| {
+        [
+            &s.init_container_statuses,
+            &s.container_statuses,
+            &s.ephemeral_container_statuses,
+        ]
+    });
+    let containers = lists.flatten().flatten().filter_map(from_status);
+    containers.map(|c| (c.name.clone(), c)).collect()
+}
+
+fn from_status(status: &ContainerStatus) -> Option<Container> {
+    let mut ends = [&status.state, &status.last_state]
+        .into_iter()
+        .flatten()
+        .filter_map(|s| s.terminated.as_ref());
+    let end = ends.find(|end| end.container_id == status.container_id);
+    let state = match end {
+        Some(_) => State::Exited,
+        None => status
+            .state
+            .as_ref()?
+            .running
+            .as_ref()
+            .map(|_| State::Running)?,
+    };
+    let end = end.cloned().unwrap_or_default();
+    let [started_at, finished_at] = [end.started_at, end.finished_at].map(|time| {
+        time.and_then(|t| t.0.as_nanosecond().try_into().ok())
+            .unwrap_or(0)
+    });
+    Some(Container {
+        id: status.container_id.as_ref()?.split_once("://")?.1.into(),
+        name: status.name.clone(),
+        image: status.image.clone(),
+        image_id: status.image_id.clone(),
+        restart_count: status.restart_count.try_into().ok()?,
+        state,
+        started_at,
+        finished_at,
+        exit_code: end.exit_code,
+        reason: end.reason.unwrap_or_default(),
+        message: end.message.unwrap_or_default(),
+        ..Container::from_cri(&Default::default(), "")
+    })
 }
 
 /// A container that somebody removed from the runtime counts as exited until its successor is there. Otherwise its restart count
@@ -149,7 +204,10 @@ fn add_removed(
 ) {
     for container in listed.iter().filter(|c| c.state != State::Created) {
         let cached = newest.get(&container.name);
-        if cached.is_none_or(|cached| cached.restart_count <= container.restart_count) {
+        // What runs is the newest, whatever an older status says.
+        if container.state == State::Running
+            || cached.is_none_or(|cached| cached.restart_count <= container.restart_count)
+        {
             newest.insert(container.name.clone(), container.clone());
         }
     }
@@ -190,12 +248,8 @@ fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
 }
 
 fn read_limited(path: &Path) -> String {
-    use std::io::Read;
-    let mut data = Vec::new();
-    if let Ok(file) = std::fs::File::open(path) {
-        let _ = file.take(MESSAGE_LIMIT).read_to_end(&mut data);
-    }
-    String::from_utf8_lossy(&data).into_owned()
+    let end = node_runtime::logs::read_end(path, MESSAGE_LIMIT).unwrap_or_default();
+    String::from_utf8_lossy(&end).into_owned()
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodIP, PodStatus, VolumeMount,
-    VolumeMountStatus,
+    ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod, PodIP,
+    PodStatus, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
@@ -20,6 +20,8 @@ use crate::observed::{Container, Observed, State};
 
 /// Exit code of a container that could not be found when its pod ended, as the kubelet reports it.
 const LOST_EXIT_CODE: i32 = 137;
+/// The termination messages of all containers share so many bytes.
+const MESSAGES_LIMIT: usize = 12 * 1024;
 
 /// Which of a pod's container lists a container is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,15 +92,54 @@ pub fn generate(
         status.reason = previous.reason.clone();
         status.message = previous.message.clone();
     }
-    if let Some(failure) = observed.failure.as_ref().filter(|_| !still_running) {
+    if let Some(failure) = observed
+        .failure
+        .as_ref()
+        .filter(|_| !still_running && !ended_before)
+    {
         status.phase = Some("Failed".into());
         status.reason = Some(failure.reason.clone());
         status.message = Some(failure.message.clone());
     }
+    normalize(&mut status);
     status.conditions = Some(conditions::conditions(
         pod, observed, &status, previous, now,
     ));
     status
+}
+
+/// Sorts containers by name, and shortens their messages. In a pod that has ended, a container that was due to start has ended too.
+///
+/// Upstream: `normalizeStatus` and `TerminatePod` in `pkg/kubelet/status/status_manager.go`.
+fn normalize(status: &mut PodStatus) {
+    let [init, ordinary, ephemeral] = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ]
+    .map(|list| list.as_deref_mut().unwrap_or_default());
+    ordinary.sort_by(|a, b| a.name.cmp(&b.name));
+    ephemeral.sort_by(|a, b| a.name.cmp(&b.name));
+    if spec::is_terminal_phase(status.phase.as_deref()) {
+        let waits = |c: &ContainerStatus| c.state.as_ref().is_some_and(|s| s.waiting.is_some());
+        let is_initialized = init.last().is_none_or(|c| c.ready) || !ordinary.iter().all(waits);
+        let due = init
+            .iter_mut()
+            .take(1)
+            .chain(ordinary.iter_mut().filter(|_| is_initialized));
+        due.filter(|c| waits(c))
+            .for_each(|c| c.state = Some(lost(None)));
+    }
+    let limit = MESSAGES_LIMIT / (init.len() + ordinary.len() + ephemeral.len()).max(1);
+    let all = init.iter_mut().chain(ordinary).chain(ephemeral);
+    let states = all
+        .flat_map(|c| [&mut c.state, &mut c.last_state])
+        .flatten();
+    for message in states.filter_map(|s| s.terminated.as_mut()?.message.as_mut()) {
+        while message.len() > limit {
+            message.pop();
+        }
+    }
 }
 
 /// The status of a pod that its node does not take.
@@ -138,7 +179,7 @@ fn addresses(
     status: &mut PodStatus,
 ) {
     let ips: Vec<String> = match observed.sandboxes.first() {
-        Some(_) if spec::host_network(pod) => facts.host_ips.clone(),
+        _ if spec::host_network(pod) => facts.host_ips.clone(),
         Some(sandbox) if !sandbox.ips.is_empty() => sandbox.ips.clone(),
         // The runtime forgets the address of a stopped sandbox, the API keeps it.
         _ => previous
@@ -242,9 +283,22 @@ fn container_status(
         allocated_resources: latest
             .and(container.resources.as_ref())
             .and_then(|r| r.requests.clone()),
+        user: latest.and_then(user),
         volume_mounts: volume_mounts(container, observed.recursive_read_only),
         ..Default::default()
     }
+}
+
+fn user(container: &Container) -> Option<ContainerUser> {
+    let user = container.user.clone()?;
+    let supplemental_groups = Some(user.supplemental_groups).filter(|groups| !groups.is_empty());
+    Some(ContainerUser {
+        linux: Some(LinuxContainerUser {
+            uid: user.uid,
+            gid: user.gid,
+            supplemental_groups,
+        }),
+    })
 }
 
 fn volume_mounts(container: &Spec, features: bool) -> Option<Vec<VolumeMountStatus>> {
@@ -285,7 +339,7 @@ fn states(
     let is_replaced =
         |c: &Container| observed.has_successor(c) && spec::container(pod, &c.name).is_some();
     match latest {
-        Some(c) if c.state == State::Running => {
+        Some(c) if c.state == State::Running && !observed.awaits_hook(c) => {
             let running = ContainerStateRunning {
                 started_at: timestamp(c.started_at).map(Time),
             };
@@ -310,8 +364,11 @@ fn states(
             }
             _ => (terminated(c, facts), last),
         },
-        Some(c) if c.state == State::Unknown => (lost(Some(c), facts), last),
-        _ if ended && was_running(old) => (lost(None, facts), last),
+        Some(c) if c.state == State::Unknown => (
+            lost(Some(format!("{}://{}", facts.runtime_name, c.id))),
+            last,
+        ),
+        _ if ended && was_running(old) && latest.is_none() => (lost(None), last),
         _ => match (waiting, spec::init_containers(pod).is_empty()) {
             (Some(w), _) => (waiting_state(&w.reason, &w.message), last),
             (None, true) => (waiting_state("ContainerCreating", ""), last),
@@ -363,12 +420,12 @@ fn terminated(c: &Container, facts: &NodeFacts) -> ContainerState {
     }
 }
 
-fn lost(c: Option<&Container>, facts: &NodeFacts) -> ContainerState {
+fn lost(container_id: Option<String>) -> ContainerState {
     let terminated = ContainerStateTerminated {
         exit_code: LOST_EXIT_CODE,
         reason: Some("ContainerStatusUnknown".into()),
         message: Some("The container could not be located when the pod was terminated".into()),
-        container_id: c.map(|c| format!("{}://{}", facts.runtime_name, c.id)),
+        container_id,
         ..Default::default()
     };
     ContainerState {

@@ -25,6 +25,7 @@ fn container(name: &str, state: State, exit_code: i32) -> Container {
         hash: String::new(),
         pod_restarts: 0,
         log_path: String::new(),
+        user: None,
     }
 }
 
@@ -360,4 +361,35 @@ fn a_restart_of_all_containers_is_no_end() {
     assert_eq!(status.phase.as_deref(), Some("Pending"));
     let mut conditions = status.conditions.iter().flatten();
     assert!(conditions.any(|c| c.type_ == restart_all::CONDITION && c.status == "True"));
+}
+
+#[test]
+fn containers_are_sorted_and_none_waits_in_a_pod_that_has_ended() {
+    let containers = ["d", "c", "b", "a"].map(|name| json!({"name": name}));
+    let pod = json!({"spec": {"hostNetwork": true, "containers": containers}});
+    let pod: Pod = serde_json::from_value(pod).expect("a pod");
+    let talkative = Container {
+        message: "x".repeat(4096),
+        ..container("a", State::Exited, 0)
+    };
+    let seen = Observed {
+        finished: true,
+        containers: vec![talkative],
+        ..Default::default()
+    };
+    let facts = NodeFacts {
+        host_ips: vec!["1.2.3.4".into()],
+        runtime_name: String::new(),
+    };
+    let status = json!(generate(
+        &pod,
+        &seen,
+        &PodStatus::default(),
+        &facts,
+        Timestamp::UNIX_EPOCH
+    ));
+    let end = |index: usize| &status["containerStatuses"][index]["state"]["terminated"];
+    assert_eq!(end(0)["message"], "x".repeat(3072));
+    assert_eq!(end(3)["reason"], "ContainerStatusUnknown");
+    assert_eq!([&status["phase"], &status["podIP"]], ["Failed", "1.2.3.4"]);
 }

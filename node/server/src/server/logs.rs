@@ -45,6 +45,8 @@ enum NoLogError {
     NotAvailable { container: String, pod: String },
     #[error("previous terminated container \"{container}\" in pod \"{pod}\" not found")]
     NoPrevious { container: String, pod: String },
+    #[error("container \"{container}\" in pod \"{pod}\" is terminated")]
+    Terminated { container: String, pod: String },
     #[error("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}")]
     Waiting {
         container: String,
@@ -191,6 +193,9 @@ fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, No
             .ok_or(NoLogError::NoPrevious { container, pod });
     }
     present_id(found, last).map(plain_id).ok_or_else(|| {
+        if found.state.as_ref().is_some_and(|s| s.terminated.is_some()) {
+            return NoLogError::Terminated { container, pod };
+        }
         let reason = found
             .state
             .as_ref()

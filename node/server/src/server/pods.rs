@@ -3,7 +3,6 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use node_core::pod_set::PodSet;
 use node_resources::stats;
 use serde_json::{Value, json};
 
@@ -16,7 +15,7 @@ fn list(items: Value) -> Response {
 
 /// Handles `GET /pods`.
 pub(super) async fn desired(State(context): State<Context>) -> Response {
-    list(json!(context.pods.list()))
+    list(json!(context.pods.with_local_status()))
 }
 
 /// Handles `GET /runningpods/`.

@@ -29,6 +29,7 @@ fn observed(actuated: Value) -> Observed {
         hash: String::new(),
         pod_restarts: 0,
         log_path: String::new(),
+        user: None,
     };
     let mut observed = Observed {
         containers: vec![container],
