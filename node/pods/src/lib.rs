@@ -17,5 +17,7 @@ pub mod pleg;
 mod pod;
 pub mod probes;
 pub mod shutdown;
+#[cfg(test)]
+mod simulation;
 pub mod static_pods;
 pub mod tunnel_targets;

@@ -1,0 +1,258 @@
+//! The state of the simulated machine and cluster, which outlasts the agent, and the delays and failures of all calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::mpsc::UnboundedSender;
+use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::watcher::Event;
+use parking_lot::{Mutex, MutexGuard};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use crate::interfaces::{Clock, Trigger};
+
+const EPOCH: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
+/// A container, and all that has happened to it.
+#[derive(Default, Clone)]
+pub(super) struct Process {
+    pub status: cri::ContainerStatus,
+    pub sandbox: String,
+    pub uid: String,
+    pub name: String,
+    pub attempt: u32,
+    pub memory: i64,
+    pub is_running: bool,
+    pub is_removed: bool,
+    /// Its probes fail, or its state is unknown: the agent may kill it.
+    pub is_faulty: bool,
+    pub has_failed_hook: bool,
+    pub had_post_start: bool,
+    pub had_pre_stop: bool,
+    /// When the agent first tried its preStop hook or its stop.
+    pub kill_began: Option<Instant>,
+    /// It has exited with 0 by itself.
+    pub has_completed: bool,
+}
+
+/// A pod, and what the scenario has done to it.
+#[derive(Default)]
+pub(super) struct Subject {
+    pub pod: Pod,
+    pub is_gone: bool,
+    /// The shortest grace period that anybody has asked for, in seconds.
+    pub grace: i64,
+    /// It was deleted, evicted or shut down, or has a deadline.
+    pub may_end: bool,
+    pub must_end: bool,
+    /// Its spec has changed, its sandbox has died, or the machine shuts down.
+    pub may_restart: bool,
+    /// The run of the agent that has last mounted its volumes.
+    pub mounted_by: Option<u32>,
+}
+
+#[derive(Default)]
+pub(super) struct Faults {
+    /// Percentages of calls.
+    pub slow: u64,
+    pub failing: u64,
+    pub no_masters: bool,
+    pub no_config_map: bool,
+}
+
+pub(super) struct State {
+    random: StdRng,
+    began: Instant,
+    pub trace: Vec<String>,
+    pub violation: Option<String>,
+    pub faults: Faults,
+    /// Counts the runs of the agent.
+    pub run: u32,
+    pub last_id: u32,
+    /// The last event of the scenario, and the calls since then.
+    pub calls: (Instant, u64),
+    pub pods: BTreeMap<String, Subject>,
+    pub sandboxes: BTreeMap<String, cri::PodSandbox>,
+    pub processes: BTreeMap<String, Process>,
+    /// What exists on the machine, by the pod's uid and kind.
+    pub held: BTreeSet<(String, &'static str)>,
+    pub exited: Arc<Notify>,
+    pub runtime_events: Option<UnboundedSender<Vec<Trigger>>>,
+    pub pod_events: Option<UnboundedSender<Event<Pod>>>,
+}
+
+impl State {
+    pub fn pick(&mut self, range: Range<u64>) -> u64 {
+        self.random.random_range(range)
+    }
+
+    pub fn choose<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.random.random_range(0..items.len())].clone()
+    }
+
+    pub fn chance(&mut self, percent: u64) -> bool {
+        percent > 0 && self.pick(0..100) < percent
+    }
+
+    pub fn now(&self) -> Timestamp {
+        EPOCH + self.began.elapsed()
+    }
+
+    pub fn nanoseconds(&self) -> i64 {
+        self.now().as_nanosecond() as i64
+    }
+
+    pub fn log(&mut self, line: impl std::fmt::Display) {
+        if self.violation.is_none() {
+            let time = self.began.elapsed().as_millis();
+            self.trace.push(format!("{time:>7} {line}"));
+        }
+    }
+
+    pub fn require(&mut self, holds: bool, invariant: &str, subject: &str) {
+        if !holds {
+            self.violation
+                .get_or_insert_with(|| format!("{invariant}: {subject}"));
+        }
+    }
+
+    pub fn subject(&mut self, uid: &str) -> &mut Subject {
+        self.pods.get_mut(uid).expect("pods are never forgotten")
+    }
+
+    pub fn process(&mut self, id: &str) -> &mut Process {
+        self.processes
+            .get_mut(id)
+            .expect("containers are never forgotten")
+    }
+
+    /// The ids of the running containers that match.
+    pub fn running(&self, matches: impl Fn(&Process) -> bool) -> Vec<String> {
+        let all = self
+            .processes
+            .values()
+            .filter(|p| p.is_running && matches(p));
+        all.map(|p| p.status.id.clone()).collect()
+    }
+
+    pub fn exit(&mut self, id: &str, code: i32) {
+        let now = self.nanoseconds();
+        let process = self.process(id);
+        if std::mem::take(&mut process.is_running) {
+            process
+                .status
+                .set_state(cri::ContainerState::ContainerExited);
+            (process.status.exit_code, process.status.finished_at) = (code, now);
+            self.log(format_args!("{id} exits with {code}"));
+            self.exited.notify_waiters();
+            self.send_event(id);
+        }
+    }
+
+    /// Some events are lost.
+    pub fn send_event(&mut self, id: &str) {
+        if !self.chance(self.faults.failing)
+            && let Some(events) = &self.runtime_events
+        {
+            let _ = events.unbounded_send(vec![Some(id.into())]);
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct World {
+    state: Arc<Mutex<State>>,
+    pub directory: PathBuf,
+}
+
+impl World {
+    pub fn new(seed: u64, directory: &Path) -> World {
+        let state = State {
+            random: StdRng::seed_from_u64(seed),
+            began: Instant::now(),
+            trace: Vec::new(),
+            violation: None,
+            faults: Faults::default(),
+            run: 0,
+            last_id: 0,
+            calls: (Instant::now(), 0),
+            pods: BTreeMap::new(),
+            sandboxes: BTreeMap::new(),
+            processes: BTreeMap::new(),
+            held: BTreeSet::new(),
+            exited: Arc::default(),
+            runtime_events: None,
+            pod_events: None,
+        };
+        World {
+            state: Arc::new(Mutex::new(state)),
+            directory: directory.into(),
+        }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// One way of a call: it takes time, and may fail.
+    pub async fn transit(&self) -> Result<(), Status> {
+        let (millis, fails) = {
+            let state = &mut *self.state();
+            state.count_call();
+            let longest = if state.chance(state.faults.slow) {
+                6000
+            } else {
+                20
+            };
+            (state.pick(1..longest), state.chance(state.faults.failing))
+        };
+        sleep(Duration::from_millis(millis)).await;
+        if fails {
+            Err(Status::unavailable("injected"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// A call that changes something. It may fail before or after it takes effect.
+    pub async fn change<T>(
+        &self,
+        effect: impl FnOnce(&mut State) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        self.transit().await?;
+        let result = effect(&mut self.state());
+        self.transit().await.and(result)
+    }
+
+    /// A call whose response may be outdated when it arrives.
+    pub async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, Status> {
+        let result = read(&self.state());
+        self.transit().await.map(|()| result)
+    }
+
+    pub fn exit_later(&self, id: &str, millis: u64, code: i32) {
+        let (world, id) = (self.clone(), id.to_owned());
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(millis)).await;
+            world.state().exit(&id, code);
+        });
+    }
+}
+
+impl Clock for World {
+    fn now(&self) -> Timestamp {
+        let mut state = self.state();
+        // A loop without any other call would stop virtual time.
+        assert!(state.count_call(), "a worker spins");
+        state.now()
+    }
+}
