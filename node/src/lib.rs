@@ -3,9 +3,11 @@
 //!
 //! # Design
 //!
+//! This crate enrols the node, keeps its Node object, and connects the crates below `node/`, where the modules named here are.
+//!
 //! Each pod has a worker, driven by the difference between its spec and the runtime's state; `pod::decide` is pure. A restarted
 //! agent finds its containers by their labels and restarts none. A resize takes effect once it fits beside all other pods
-//! (`resources::allocation`, `pod::resize`).
+//! (`allocation`, `pod::resize`).
 //!
 //! The agent trusts the kernel, the runtime and the API, not its memory. It starts from what is on disk, without a master
 //! (`agent`). `containerd::supervisor` restarts a containerd that exits, hangs or is outdated, and `images::layers` repairs layers

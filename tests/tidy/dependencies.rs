@@ -1,8 +1,8 @@
-//! Which crate may depend on which, and the layers of the API server.
+//! Which crate may depend on which, and the layers of the API server and the node agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{files, identifiers, report};
+use crate::{File, files, identifiers, report};
 
 const STORE: &[&str] = &["raft-store", "etcd-api", "openraft", "rocksdb"];
 const KUBERNETES: &[&str] = &["k8s-openapi", "kube", "api-machinery"];
@@ -62,19 +62,19 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ),
     (
         "ui",
-        &["api-server", "raft-store", "node"],
+        &["api-server", "raft-store", "node-core"],
         "it is a client of the API",
     ),
     ("tests", STORE, "tests know no internals"),
     (
         "tests",
-        &["api-machinery", "node"],
+        &["api-machinery", "node-core"],
         "tests know no internals",
     ),
     ("chaos", STORE, "chaos knows no internals"),
     (
         "chaos",
-        &["api-machinery", "node"],
+        &["api-machinery", "node-core"],
         "chaos knows no internals",
     ),
 ];
@@ -94,6 +94,19 @@ const FORBIDDEN_DIRECTLY: &[(&str, &[&str], &str)] = &[
 ];
 
 const API_SERVER: &str = "control-plane/api-server/src/";
+
+/// The lowest first.
+const NODE_LAYERS: [&str; 9] = [
+    "node-io",
+    "node-network",
+    "node-core",
+    "node-runtime",
+    "node-volumes",
+    "node-resources",
+    "node-pods",
+    "node-server",
+    "node",
+];
 
 struct Crate {
     folder: String,
@@ -210,4 +223,71 @@ fn the_api_server_imports_only_lower_layers() {
         }
     }
     report(findings);
+}
+
+#[test]
+fn the_crates_of_the_node_are_layers() {
+    let (crates, mut findings) = (crates(), Vec::new());
+    for (layer, name) in NODE_LAYERS.iter().enumerate() {
+        let all = transitive(&crates[*name], &crates);
+        let above = NODE_LAYERS[layer..]
+            .iter()
+            .filter(|other| all.contains(*other));
+        findings.extend(above.map(|other| format!("{name} depends on the higher layer {other}")));
+    }
+    report(findings);
+}
+
+/// The names at the crate's root that a file refers to. `path` is the file's below `src/`.
+fn root_names(file: &File, path: &str) -> Vec<String> {
+    let code: String = file
+        .product_lines()
+        .filter_map(|(_, line)| line.split("//").next())
+        .collect();
+    let code = code.replace(&"super::".repeat(path.split('/').count()), "crate::");
+    let paths = code
+        .split("crate::")
+        .skip(1)
+        .flat_map(|path| match path.starts_with('{') {
+            true => path.split(';').next().unwrap_or(path).split(',').collect(),
+            false => vec![path],
+        });
+    paths
+        .filter_map(|path| Some(identifiers(path).next()?.to_owned()))
+        .collect()
+}
+
+#[test]
+fn the_modules_of_the_node_form_no_cycle() {
+    let mut imports = BTreeSet::new();
+    for file in files(&[".rs"])
+        .iter()
+        .filter(|file| file.path.starts_with("node/"))
+    {
+        if let Some((folder, path)) = file.path.split_once("src/") {
+            let module = path.split(['/', '.']).next().unwrap_or_default();
+            let others = root_names(file, path)
+                .into_iter()
+                .filter(|name| name != module);
+            imports.extend(
+                others.map(|name| [module, &name].map(|name| format!("{folder}src/{name}"))),
+            );
+        }
+    }
+    assert!(imports.len() > 50, "the imports were not found");
+    // An import is part of a cycle only if one leads to it and one follows it.
+    loop {
+        let all = imports.clone();
+        imports.retain(|[from, to]| {
+            all.iter().any(|i| i[1] == *from) && all.iter().any(|i| i[0] == *to)
+        });
+        if imports == all {
+            break;
+        }
+    }
+    report(
+        imports
+            .iter()
+            .map(|[from, to]| format!("{from} imports {to} in a cycle")),
+    );
 }

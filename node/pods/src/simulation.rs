@@ -1,7 +1,7 @@
 //! A seeded simulation of a node in virtual time. The dispatcher, admission, the workers, probes, the PLEG, the status writers and
 //! graceful shutdown are the real ones, with real checkpoint files; the runtime, the API, volumes and the kernel are fakes.
 //!
-//! `SEEDS=0..10000` chooses the seeds. A seed that fails prints its trace, and fails the same way each time.
+//! `SIM_SEEDS=0..10000` chooses the seeds. A seed that fails prints its trace, and fails the same way each time.
 
 mod agent;
 mod api;
@@ -57,8 +57,8 @@ fn seeds() -> Range<u64> {
         let (start, end) = text.split_once("..")?;
         Some(start.parse().ok()?..end.parse().ok()?)
     };
-    std::env::var("SEEDS").map_or(DEFAULT_SEEDS, |text| {
-        parse(text).expect("SEEDS is FROM..TO")
+    std::env::var("SIM_SEEDS").map_or(DEFAULT_SEEDS, |text| {
+        parse(text).expect("SIM_SEEDS is FROM..TO")
     })
 }
 
@@ -70,7 +70,7 @@ fn the_invariants_hold() {
             if failures.is_empty() {
                 println!("{trace}");
             }
-            failures.push(format!("SEEDS={seed}..{}: {violation}", seed + 1));
+            failures.push(format!("SIM_SEEDS={seed}..{}: {violation}", seed + 1));
         }
     }
     assert!(failures.is_empty(), "violated:\n{}", failures.join("\n"));

@@ -33,6 +33,15 @@ enum Repair {
     Lease { address: IpAddr, sandbox: String },
 }
 
+impl std::fmt::Display for Repair {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Repair::Free { address, sandbox } => write!(f, "free {address} of sandbox {sandbox}"),
+            Repair::Lease { address, sandbox } => write!(f, "lease {address} to sandbox {sandbox}"),
+        }
+    }
+}
+
 /// Never returns.
 pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
     let dir = agent_dir.join(LEASES);
@@ -49,9 +58,9 @@ pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
             let found = repairs(&leases, &sandboxes);
             for repair in found.intersection(&before) {
                 match apply(&dir, repair) {
-                    Ok(()) => tracing::info!(?repair, "repaired a pod IP lease"),
+                    Ok(()) => tracing::info!(%repair, "repaired a pod IP lease"),
                     Err(error) => {
-                        tracing::warn!(%error, ?repair, "failed to repair a pod IP lease")
+                        tracing::warn!(%error, %repair, "failed to repair a pod IP lease")
                     }
                 }
             }
