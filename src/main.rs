@@ -28,6 +28,10 @@ fn main() -> ExitCode {
     };
     match commands::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if raft_store::restart_wanted() => {
+            tracing::warn!("{error:#}; restarting");
+            fail(&process::restart())
+        }
         Err(error) => fail(&error),
     }
 }

@@ -110,6 +110,29 @@ impl Config {
     }
 }
 
+/// Further settings, for [`crate::Store::open_with`]. They are apart from [`Config`], which cannot gain fields compatibly.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// The election timeout stays as configured. Otherwise it is a minimum, and grows with the measured round trip.
+    pub fixed_timers: bool,
+    /// The member compares its hash with the others' at its start and at this interval, and is repaired if a majority differs.
+    pub hash_check_interval: Option<Duration>,
+    /// What an operator can do if data is wrong and no healthy majority is left. It is appended to such errors.
+    pub recovery_advice: String,
+}
+
+impl Options {
+    pub(crate) fn advice(&self) -> &str {
+        match self.recovery_advice.as_str() {
+            "" => {
+                "Restore a snapshot, or start the member that has the best data with --force-new-cluster"
+            }
+            advice => advice,
+        }
+    }
+}
+
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

@@ -23,6 +23,10 @@ const LOCK: &str = "LOCK";
 const LOG: &str = "log";
 const STATE: &str = "state";
 const SNAPSHOTS: &str = "snap";
+/// There while a repair is unfinished. Older versions refuse the directory then, and so cannot vote with it.
+pub const REPAIR: &str = "repair.json";
+/// Holds the old data and the list of repairs. It is the one name that all older versions pass over.
+pub const LOST_AND_FOUND: &str = "lost+found";
 /// A file that only occupies space.
 pub const BALLAST: &str = "ballast";
 
@@ -49,6 +53,15 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// For a directory that has this member's data in `log` and `state`.
+    pub fn without_generations(self) -> Self {
+        Self {
+            state_generation: 0,
+            log_generation: 0,
+            ..self
+        }
+    }
+
     pub fn new(cluster_id: u64, member_id: u64) -> Self {
         Self {
             format: FORMAT,
@@ -209,6 +222,19 @@ impl DataDir {
         Ok(())
     }
 
+    /// From now on the member never founds a cluster, even with an empty log.
+    pub fn mark_joined(&self) -> io::Result<()> {
+        let mut current = self.current.lock();
+        current.joined = true;
+        write_identity(&self.path, &current)
+    }
+
+    /// Replaces a file below the directory, durably and as a whole.
+    pub fn write(&self, file: &Path, content: &impl Serialize) -> io::Result<()> {
+        let _temporary_file = self.current.lock();
+        write_json(&self.path, file, content)
+    }
+
     /// Raises the format before the first users or roles are stored.
     pub fn prepare_for(&self, auth: &AuthRows) -> Result<(), EngineError> {
         let mut current = self.current.lock();
@@ -320,7 +346,8 @@ fn check_entries(path: &Path) -> Result<(), OpenError> {
             LOCK,
             SNAPSHOTS,
             BALLAST,
-            "lost+found",
+            REPAIR,
+            LOST_AND_FOUND,
         ]
         .contains(&name.as_str());
         let part = [LOG, STATE]
@@ -407,12 +434,16 @@ pub fn decode_identity(raw: &[u8]) -> Result<Identity, UnsupportedFormat> {
 }
 
 fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
+    write_json(path, &path.join(IDENTITY), identity)
+}
+
+fn write_json(path: &Path, to: &Path, content: &impl Serialize) -> io::Result<()> {
     let new = path.join(IDENTITY_NEW);
     let mut file = File::create(&new)?;
-    file.write_all(&serde_json::to_vec_pretty(identity)?)?;
+    file.write_all(&serde_json::to_vec_pretty(content)?)?;
     file.sync_all()?;
-    fs::rename(&new, path.join(IDENTITY))?;
-    File::open(path)?.sync_all()
+    fs::rename(&new, to)?;
+    File::open(to.parent().unwrap_or(path))?.sync_all()
 }
 
 #[cfg(test)]

@@ -52,6 +52,8 @@ pub struct DiskStatus {
     pub is_waiting: bool,
     /// Time since it was measured.
     pub age: Duration,
+    /// For how long a sync of the log has been unfinished, once that is more than [`limits::DISK_HUNG_AFTER`].
+    pub hung: Option<Duration>,
 }
 
 /// What a member with a low disk sends the others.
@@ -73,6 +75,8 @@ pub struct Disk {
     /// Writes that wait for space.
     waiting: AtomicUsize,
     closed: AtomicBool,
+    /// When the write of the log began that is in progress.
+    syncing_since: Mutex<Option<Instant>>,
 }
 
 struct DiskState {
@@ -125,6 +129,7 @@ impl Disk {
             refuses_writes: AtomicBool::new(false),
             waiting: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+            syncing_since: Mutex::default(),
         }
     }
 
@@ -207,6 +212,7 @@ impl Disk {
             blocks_writes: known.own.blocks_writes,
             is_waiting: self.is_waiting(),
             age: known.measured.elapsed(),
+            hung: self.hung(),
         }
     }
 
@@ -220,6 +226,17 @@ impl Disk {
     /// For this long, other programs get a little of the reserve whenever the disk is full.
     pub fn share_reserve(&self, duration: Duration) {
         self.known.lock().shared_until = Instant::now() + duration;
+    }
+
+    /// Records that a write and sync of the log begins, or has ended.
+    pub fn set_syncing(&self, syncing: bool) {
+        *self.syncing_since.lock() = syncing.then(Instant::now);
+    }
+
+    /// For how long the disk has been hung. One that is full is not.
+    pub fn hung(&self) -> Option<Duration> {
+        let unfinished = self.syncing_since.lock().as_ref()?.elapsed();
+        (unfinished > limits::DISK_HUNG_AFTER && !self.is_waiting()).then_some(unfinished)
     }
 
     pub fn is_waiting(&self) -> bool {

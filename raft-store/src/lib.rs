@@ -27,6 +27,11 @@
 //!
 //! **A full disk** is not replicated (ADR 0062): `disk` holds a reserve, and `store::disk_monitor` transfers leadership.
 //!
+//! **Wrong data** is found at the start, by the leader (`raft::verifier`) and by hashes (`raft::hash_check`), and is replaced with
+//! the leader's (`repair`, ADR 0095). `raft::relocation` keeps copies of a member out (ADR 0096).
+//!
+//! **Timers** follow the round trips that `raft::prober` measures (`raft::election`, ADR 0097).
+//!
 //! `tests/sim` runs whole clusters on one thread in virtual time (ADR 0013); `threads` is the only module that knows of it.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver`.
@@ -44,6 +49,7 @@ mod fatal;
 pub mod fault;
 #[doc(hidden)]
 pub mod fuzz;
+mod health;
 pub mod limits;
 mod log;
 mod metrics;
@@ -52,6 +58,7 @@ mod peer;
 mod planted;
 mod raft;
 mod raise;
+mod repair;
 mod request_size;
 mod restore;
 mod snapshot;
@@ -60,13 +67,15 @@ mod threads;
 mod types;
 mod watch;
 
-pub use config::{Bootstrap, Config, OpenError};
+pub use config::{Bootstrap, Config, OpenError, Options};
 pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};
+pub use health::{Health, MemberHealth, Repair};
 pub use metrics::Metrics;
 pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
+pub use repair::restart_wanted;
 pub use restore::{
     Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,
     force_new_cluster, restore, restore_with, snapshot_status,

@@ -181,6 +181,30 @@ pub const COMPACT_REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 pub const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Default election timeout (etcd's default).
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The longest round trip between members that is supported.
+pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(600);
+/// Round trips in an election timeout: TCP can send a lost heartbeat again twice before an election begins.
+pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
+/// The round trip is the least of this many measurements, so that a busy process does not look distant.
+pub const ROUND_TRIP_SAMPLES: usize = 3;
+/// Time between two probes of another member.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new connection, or the response to a probe or a heartbeat, may take (or the election timeout, if that is longer).
+pub const PEER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often the receiver of a long message tells the sender that it is still arriving.
+pub const PEER_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// A disk that takes longer than this for a sync of the log is hung.
+pub const DISK_HUNG_AFTER: Duration = Duration::from_secs(5);
+/// The usual time between two comparisons of hashes. Each reads the whole state once.
+pub const HASH_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long another member may take to compute its hash.
+pub const HASH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a start waits for the first comparison of hashes.
+pub const HASH_CHECK_AT_START: Duration = Duration::from_secs(20);
+/// Repairs that are remembered.
+pub const REPAIRS_KEPT: usize = 8;
+/// Repairs whose old data is kept.
+pub const OLD_DATA_KEPT: usize = 3;
 /// Linearizable reads that may wait for a round; further ones wait to be let in.
 pub const MAX_QUEUED_READS: usize = 16_384;
 

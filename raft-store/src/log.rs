@@ -9,6 +9,8 @@ mod appender;
 pub mod entry;
 mod flusher;
 mod fuzzing;
+mod handle;
+mod head;
 mod offline;
 mod record;
 mod recover;
@@ -20,6 +22,8 @@ mod state;
 mod storage;
 
 pub use fuzzing::{fix_checksums, recover_foreign, sample_segments};
+pub use handle::{EntryMark, LogHandle};
+pub use head::check_head;
 pub use offline::Offline;
 pub use record::{decode_foreign, sample_records};
 pub use segment::preallocate;

@@ -1,4 +1,4 @@
-//! Calls between members: framed messages over one lasting connection per direction and pair.
+//! Calls between members: framed messages over two lasting connections per direction and pair, one of them for entries.
 //!
 //! `net` makes streams of bytes (TCP, TLS, or a simulator's), `frame` cuts them into checked frames, `connection` and
 //! `link` are the calling side, `server` the called one, `message` what is said. Every connection begins with a
@@ -14,18 +14,21 @@ mod handshake;
 mod link;
 mod message;
 mod net;
+mod progress;
 mod server;
+mod timers;
 mod tls;
 
 pub use connection::Connection;
 pub use frame::Kind;
 pub use fuzzing::{decode_foreign_frame, sample_append, sample_frame};
 pub use handshake::{Hello, LocalMember, Rejection};
-pub use link::{Link, PeerError, Peers, introduce};
+pub use link::{Lane, Link, PeerError, Peers, introduce};
 pub use message::{
     decode_append, decode_append_response, decode_proposal, encode_append, encode_append_response,
     encode_proposal,
 };
 pub use net::{PeerListener, PeerNetwork, PeerStream};
-pub use server::{Reply, Service, serve};
+pub use server::{Reply, Service, listen, serve_all};
+pub use timers::Timers;
 pub use tls::{PeerTls, Tcp};

@@ -1,4 +1,4 @@
-//! Bugs that are planted on purpose, to show that the checkers of `chaos` find them. Without the feature `planted-bugs`
+//! Bugs that are planted on purpose, to show that the checkers of `chaos` and the simulation find them. Without the feature `planted-bugs`
 //! there are none, and asking costs nothing.
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -11,6 +11,18 @@ pub enum Bug {
     DropWatchEvent,
     /// A write is made though its fence no longer holds.
     SkipFence,
+    /// A member keeps applied entries that the leader does not have.
+    KeepDiverged,
+    /// A copy of a member takes the place of the original, which still responds.
+    AdmitClone,
+    /// A missing log is taken for an empty one.
+    TrustMissingLog,
+    /// The leader does not notice that a follower has lost entries.
+    IgnoreReversion,
+    /// A response to a heartbeat counts only within the heartbeat's interval.
+    DropLateHeartbeat,
+    /// A member votes in the middle of its repair.
+    VoteDuringRepair,
 }
 
 /// Whether `XEBEC_PLANTED_BUG` names this one.
@@ -23,6 +35,12 @@ pub fn planted(bug: Bug) -> bool {
         "stale-read" => Some(Bug::StaleRead),
         "drop-watch-event" => Some(Bug::DropWatchEvent),
         "skip-fence" => Some(Bug::SkipFence),
+        "keep-diverged" => Some(Bug::KeepDiverged),
+        "admit-clone" => Some(Bug::AdmitClone),
+        "trust-missing-log" => Some(Bug::TrustMissingLog),
+        "ignore-reversion" => Some(Bug::IgnoreReversion),
+        "drop-late-heartbeat" => Some(Bug::DropLateHeartbeat),
+        "vote-during-repair" => Some(Bug::VoteDuringRepair),
         other => panic!("no such bug: {other}"),
     });
     *chosen == Some(bug)

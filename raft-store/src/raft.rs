@@ -6,15 +6,21 @@
 
 mod appends;
 mod candidacy;
-mod clock;
 mod commit_notice;
+mod divergence;
+mod election;
 mod failover;
+mod hash_check;
+mod integrity;
 mod maintenance;
 mod membership;
 mod network;
 mod node;
 mod observe;
+mod prober;
+pub mod query;
 mod reconfigure;
+mod relocation;
 mod service;
 mod snapshot;
 #[cfg(test)]
@@ -23,12 +29,15 @@ mod state_machine;
 mod submit;
 mod transfer;
 mod types;
+mod verifier;
 mod witness;
 
 pub use candidacy::Votes;
+pub use integrity::Integrity;
 pub use membership::{Change, Facts, check_urls, is_witness, list as list_members};
-pub use node::{Node, Parts};
+pub use node::{Node, Parts, Storage};
 pub use observe::{ApplyWatches, within_term};
+pub use prober::Prober;
 pub use reconfigure::{Reconfigure, best_successor, members_reported};
 pub use service::{AboutLease, ClusterInfo, hash_kv};
 pub use state_machine::{Applied, Outputs, StateMachine, load_applied, load_removed, save_applied};

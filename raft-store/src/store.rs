@@ -12,6 +12,7 @@ mod compaction;
 mod corruption;
 mod disk_monitor;
 pub(crate) mod driver;
+mod health;
 #[cfg(test)]
 mod large_response_test;
 pub(crate) mod leader_leases;
@@ -25,6 +26,7 @@ pub(crate) mod proposals;
 mod quota;
 pub(crate) mod read_index;
 mod response_budget;
+mod startup;
 mod to_leader;
 
 use std::fmt;
@@ -89,6 +91,7 @@ struct Inner {
     quota: Arc<Quota>,
     disk: Arc<Disk>,
     metrics: Metrics,
+    health_metrics: health::HealthMetrics,
     config: Config,
     data_dir: Arc<DataDir>,
 }
@@ -112,9 +115,20 @@ impl Drop for Inner {
 impl Store {
     /// Opens or creates the member in `config.data_dir` and returns once it may serve: after replay of everything
     /// that was committed, and, as the only member, as leader.
+    ///
+    /// A member whose data is wrong is repaired first, and waits for as long as the others have no healthy majority.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
     pub fn open(config: Config) -> BoxFuture<'static, Result<Store, OpenError>> {
-        Box::pin(open::open(config))
+        Self::open_with(config, Options::default())
+    }
+
+    /// As [`Store::open`], with further settings.
+    #[inline(never)]
+    pub fn open_with(
+        config: Config,
+        options: Options,
+    ) -> BoxFuture<'static, Result<Store, OpenError>> {
+        Box::pin(startup::open(config, options))
     }
 
     /// Reads keys; linearizable unless `serializable`.
@@ -401,6 +415,7 @@ impl Store {
     pub fn metrics(&self) -> &Metrics {
         let (metrics, gauge) = (&self.inner.metrics, |count: usize| count as i64);
         self.inner.hub.measure();
+        self.inner.health_metrics.set(&self.health());
         let (commands, bytes) = self.inner.proposals.queued();
         metrics.queued_commands.set(gauge(commands));
         metrics.queued_command_bytes.set(gauge(bytes));
@@ -423,7 +438,8 @@ impl Store {
         self.inner.node.runtime.clone()
     }
 
-    /// Returns when the member cannot go on, and why: it was removed from the cluster, or its data was replaced.
+    /// Returns when the member cannot go on, and why: it was removed from the cluster, is a copy of another, or
+    /// [needs a repair](Self::needs_repair).
     pub async fn ended(&self) -> String {
         let mut ended = self.inner.node.ended.clone();
         let why = ended.wait_for(Option::is_some).await;

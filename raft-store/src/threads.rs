@@ -12,6 +12,8 @@ use tokio::task::JoinHandle;
 thread_local! {
     static SIMULATED: Cell<bool> = const { Cell::new(false) };
     static SLOWNESS: Cell<u32> = const { Cell::new(1) };
+    static HUNG: Cell<bool> = const { Cell::new(false) };
+    static FULL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Lets members that are opened on this thread from now on use no other.
@@ -29,8 +31,31 @@ pub fn slow_disk(factor: u32) {
     SLOWNESS.set(factor);
 }
 
-/// A time that a simulated disk may take for something: mostly short.
-pub fn disk_time() -> Duration {
+/// Sets whether the simulated disk of what runs next finishes nothing.
+pub fn hang_disk(hung: bool) {
+    HUNG.set(hung);
+}
+
+/// Sets whether the simulated disk of what runs next reports that it has no free space.
+pub fn fill_disk(full: bool) {
+    FULL.set(full);
+}
+
+/// The free bytes and inodes of a simulated disk; none for a real one.
+pub fn simulated_free_space() -> Option<u64> {
+    simulated().then(|| if FULL.get() { 0 } else { u64::MAX })
+}
+
+/// Waits for as long as a simulated disk takes for something.
+pub async fn wait_for_disk() {
+    tokio::time::sleep(disk_time()).await;
+    while HUNG.get() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Mostly short.
+fn disk_time() -> Duration {
     let mut random = rand::rng();
     let most = if random.random_ratio(1, 20) {
         50_000
@@ -48,7 +73,7 @@ pub fn spawn_blocking<T: Send + 'static>(
         return tokio::task::spawn_blocking(work);
     }
     tokio::spawn(async {
-        tokio::time::sleep(disk_time()).await;
+        wait_for_disk().await;
         work()
     })
 }

@@ -40,7 +40,13 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         "{} is a data directory of etcd: run `etcdctl snapshot save`, and `xebec snapshot restore` into another directory",
         config.data_dir.display()
     );
-    let store = raft_store::Store::open(config).await?;
+    let mut store_options = raft_store::Options::default();
+    store_options.fixed_timers = config.election_timeout != raft_store::limits::ELECTION_TIMEOUT;
+    // It may wait long, for disk space or for a repair.
+    let store = tokio::select! {
+        store = raft_store::Store::open_with(config, store_options) => store?,
+        () = signals.received() => return Ok(()),
+    };
     if args.state.checks_at_start()
         && let Err(error) = store.check_against_others().await
     {

@@ -18,7 +18,7 @@ impl Front {
     /// Adds the metrics of this member and its process to a page.
     pub fn write_metrics(&self, out: &mut Page) {
         let mut registry = Registry::default();
-        self.store.metrics().register(&mut registry);
+        self.store.register_metrics(&mut registry);
         let mut text = String::new();
         // Writing into a string does not fail.
         let _ = prometheus_client::encoding::text::encode(&mut text, &registry);

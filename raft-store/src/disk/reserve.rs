@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use disk_space::DiskSpace;
 
 use crate::data_dir::{BALLAST, DataDir};
-use crate::limits;
 use crate::log::preallocate;
+use crate::{limits, threads};
 
 const INODES: &str = "reserved-inodes";
 
@@ -29,6 +29,9 @@ impl Amount {
 
     /// What is free on the file system of `path`, without what it keeps for root.
     pub fn free(path: &Path) -> io::Result<Self> {
+        if let Some(free) = threads::simulated_free_space() {
+            return Ok(Self::new(free, free));
+        }
         let found = DiskSpace::of(path)?;
         Ok(Self {
             bytes: found.bytes.available,
@@ -71,6 +74,9 @@ impl Reserve {
 
     /// Refills the reserve, but by no more than `spare`.
     pub fn fill(&self, spare: Amount) {
+        if threads::simulated() {
+            return;
+        }
         let filled = self.add_bytes(spare.bytes);
         if let Err(error) = filled.and_then(|()| self.add_inodes(spare.inodes)) {
             tracing::warn!(%error, "failed to reserve disk space");

@@ -12,6 +12,7 @@ use super::disk::batch;
 use super::files::Folder;
 use crate::codec::{Reader, put_bytes};
 use crate::peer::{self, Hello, Rejection};
+use crate::raft::query::{LogSummary, Query, Report};
 use crate::raft::{
     AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, TypeConfig, Verdict, Vote, log_id,
 };
@@ -53,6 +54,22 @@ pub const TARGETS: &[Target] = &[
     Target::new("change of members", changes, json::<Change>),
     Target::new("introduction", introductions, json::<ClusterInfo>),
     Target::new("list of members", members, json::<Vec<Member>>),
+    Target::new(
+        "query",
+        || {
+            one(&Query::Hash {
+                index: 1,
+                revision: 2,
+            })
+        },
+        json::<Query>,
+    ),
+    Target::new("report", || one(&Report::default()), json::<Report>),
+    Target::new(
+        "log summary",
+        || one(&LogSummary::default()),
+        json::<LogSummary>,
+    ),
     Target::new("verdict", verdicts, json::<Verdict>),
     Target::new(
         "hash",

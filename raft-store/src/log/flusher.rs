@@ -19,10 +19,12 @@ use rand::Rng;
 use tokio::sync::{oneshot, watch};
 
 use super::appender::{Appender, Blocks};
+use super::head::set_head;
 use super::record::{Record, finish_header};
-use super::segment::Directory;
+use super::segment::{Directory, Segment};
 use super::spare::SpareMaker;
 use super::state::{Position, State};
+use crate::descriptors::open_with_retry;
 use crate::disk::{Disk, FOR_LOG};
 use crate::fatal::{end_process, ends_the_process};
 use crate::limits;
@@ -80,7 +82,9 @@ pub struct Shared {
     /// Rung instead in a simulation.
     simulated_wake: tokio::sync::Notify,
     /// Taken before the queue is: batches are written in the order in which they were queued.
-    writer: Mutex<Option<Flusher>>,
+    pub(super) writer: Mutex<Option<Flusher>>,
+    /// The newest commit index that this process has synced.
+    pub(super) durable_commit: AtomicU64,
     member: u64,
     /// The newest vote on the disk.
     written_vote: watch::Sender<Option<Vote>>,
@@ -108,6 +112,7 @@ impl Shared {
             wake: Condvar::new(),
             simulated_wake: tokio::sync::Notify::new(),
             writer: Mutex::new(None),
+            durable_commit: AtomicU64::new(0),
             member,
             checkpoint_due,
             disk: OnceLock::new(),
@@ -220,6 +225,12 @@ impl Shared {
         self.wake.notify_one();
     }
 
+    fn set_syncing(&self, syncing: bool) {
+        if let Some(disk) = self.disk.get() {
+            disk.set_syncing(syncing);
+        }
+    }
+
     fn stop_simulated(&self) {
         if let Some(mut flusher) = self.writer.lock().take() {
             match crate::fault::power_is_lost() {
@@ -249,8 +260,10 @@ pub struct Flusher {
     pub blocks: Blocks,
     pub spares: SpareMaker,
     pub next_number: u64,
-    /// Segments on disk, ascending.
-    pub segments: Vec<u64>,
+    /// Segments on disk, ascending. They stay open, so that one that is deleted can be written back.
+    pub segments: Vec<Segment>,
+    /// The segment that was last recorded as the newest.
+    pub head: Option<u64>,
     /// What is being written; its allocation is reused.
     pub batch: Queue,
     /// The newest that was written: what is queued may be torn, and what it commits with it.
@@ -278,7 +291,9 @@ pub fn start(shared: &Arc<Shared>, flusher: Flusher) -> io::Result<Option<JoinHa
 async fn run_simulated(shared: &Shared) {
     loop {
         shared.simulated_wake.notified().await;
-        tokio::time::sleep(threads::disk_time()).await;
+        shared.set_syncing(true);
+        threads::wait_for_disk().await;
+        shared.set_syncing(false);
         match &mut *shared.writer.lock() {
             Some(flusher) => flusher.flush_queued(shared),
             None => return,
@@ -320,9 +335,11 @@ impl Flusher {
             std::mem::swap(&mut *queue, &mut batch);
             queue.stopping = batch.stopping;
         }
+        shared.set_syncing(true);
         if let Err(error) = self.flush(shared, &mut batch) {
             end_process("writing the Raft log", &error);
         }
+        shared.set_syncing(false);
         batch.waiters.drain(..).for_each(Waiter::complete);
         batch.records.clear();
         batch.bytes.clear();
@@ -385,6 +402,11 @@ impl Flusher {
             shared.sync_micros.store(shown, Ordering::Relaxed);
         }
         shared.metrics.fsync_seconds.observe(took.as_secs_f64());
+        if self.head.replace(number) != Some(number)
+            && let Err(error) = set_head(&self.directory, &appender.segment)
+        {
+            tracing::warn!(%error, "failed to record the newest segment of the Raft log");
+        }
         self.active = Some(appender);
         self.note_written(shared, batch, number, offset)
     }
@@ -417,6 +439,9 @@ impl Flusher {
             }
             at += queued.len as u64;
         }
+        shared
+            .durable_commit
+            .store(self.committed.map_or(0, |id| id.index), Ordering::Relaxed);
         if let Some(purged) = state.purged {
             state.purge(purged);
         }
@@ -430,9 +455,11 @@ impl Flusher {
     }
 
     fn retire_before(&mut self, oldest: u64) -> io::Result<()> {
-        let keep_from = self.segments.partition_point(|number| *number < oldest);
-        for number in self.segments.drain(..keep_from) {
-            self.directory.retire(number)?;
+        let keep_from = self
+            .segments
+            .partition_point(|segment| segment.number < oldest);
+        for segment in self.segments.drain(..keep_from) {
+            self.directory.retire(segment.number)?;
         }
         Ok(())
     }
@@ -488,7 +515,10 @@ impl Flusher {
             at += finish_header(&mut preamble[at..at + len], segment.number, 0);
         }
         self.next_number += 1;
-        self.segments.push(segment.number);
+        self.segments.push(Segment {
+            file: open_with_retry(|| segment.file.try_clone())?,
+            ..segment
+        });
         let mut appender = Appender::new(&self.directory, segment, 0, &mut self.blocks)?;
         appender.append(&preamble, &mut self.blocks)?;
         if !shared.disk.get().is_some_and(|disk| disk.status().is_low) {

@@ -39,13 +39,22 @@ impl LogStorage {
 
     /// Begins the log of a member whose state already holds everything up to `applied`, as its only content.
     pub fn found(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
-        let log = LogStorage::open_offline(path, member)?.log;
-        let (done, durable) = oneshot::channel();
-        let records = [
+        let records = vec![
             Record::Purged(applied),
             // No leader of an earlier term may be followed.
             Record::Vote(Vote::new(applied.leader_id.term, member)),
         ];
+        Self::create(path, member, records)
+    }
+
+    /// Begins an empty log that follows no leader before that of `vote`.
+    pub fn begin_with_vote(path: &Path, member: u64, vote: Vote) -> Result<(), OpenError> {
+        Self::create(path, member, vec![Record::Vote(vote)])
+    }
+
+    fn create(path: &Path, member: u64, records: Vec<Record>) -> Result<(), OpenError> {
+        let log = LogStorage::open_offline(path, member)?.log;
+        let (done, durable) = oneshot::channel();
         log.enqueue(records.into_iter(), Some(Waiter::Other(done)));
         // Dropping the log waits for its flusher, which ends the process if it fails.
         drop(log);

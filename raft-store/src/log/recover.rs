@@ -26,7 +26,7 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
     let mut state = State::default();
     let mut active = None;
     let mut torn_bytes = 0;
-    let next_number = numbers.last().map_or(1, |last| last + 1);
+    let mut next_number = numbers.last().map_or(1, |last| last + 1);
     let newest = numbers.last().copied();
     for (at, number) in numbers.clone().into_iter().enumerate() {
         if at > 0 && numbers[at - 1] + 1 != number {
@@ -55,8 +55,10 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
         }
         let leftovers = scan.check_tail()?;
         if scan.offset == 0 {
-            // The start was interrupted while it made this segment.
-            directory.retire(number).map_err(OpenError::Log)?;
+            // The start was interrupted while it made this segment. Its number is used again, or the next start would find a gap;
+            // its file is not, because records in it would be valid under that number.
+            std::fs::remove_file(directory.path_of(number)).map_err(OpenError::Log)?;
+            next_number = number;
             directory.sync().map_err(OpenError::Log)?;
             numbers.pop();
             continue;

@@ -142,6 +142,22 @@ async fn a_flipped_byte_is_a_torn_tail_or_named_as_corruption() {
 }
 
 #[tokio::test]
+async fn a_segment_whose_creation_was_interrupted_leaves_no_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut bytes = sample(dir.path()).await;
+    let end = bytes.len();
+    super::record::Record::Closed.encode(&mut bytes);
+    super::record::finish_header(&mut bytes[end..], 1, end as u64);
+    fs::write(dir.path().join("0000000000000001.log"), bytes).unwrap();
+    fs::write(dir.path().join("0000000000000002.log"), [0; 4096]).unwrap();
+    append(&mut open(dir.path()).unwrap(), 1, 8..9).await;
+    assert_eq!(
+        open(dir.path()).unwrap().handle().last(),
+        Some(log_id(1, 8))
+    );
+}
+
+#[tokio::test]
 async fn truncated_records_never_come_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");

@@ -1,7 +1,7 @@
 //! The log's files: named by number, written with zeros before they are used, reused once purged.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -33,6 +33,7 @@ pub struct Directory {
 const SUFFIX: &str = ".log";
 const SPARE: &str = ".spare";
 const NEXT_SPARE: &str = "next.spare";
+const WRITTEN_BACK: &str = "deleted.copy";
 const IN_MAKING: &str = "next.making";
 
 impl Directory {
@@ -47,6 +48,10 @@ impl Directory {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(directory),
         }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     pub fn segment_bytes(&self) -> u64 {
@@ -84,7 +89,7 @@ impl Directory {
         Ok(numbers)
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
+    pub fn names(&self) -> io::Result<Vec<String>> {
         let entries = open_with_retry(|| fs::read_dir(&self.path))?;
         entries
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
@@ -97,7 +102,7 @@ impl Directory {
 
     pub fn open_segment(&self, number: u64) -> io::Result<Segment> {
         let path = self.path_of(number);
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = open_with_retry(|| OpenOptions::new().read(true).write(true).open(&path))?;
         let capacity = file.metadata()?.len();
         Ok(Segment {
             number,
@@ -149,10 +154,24 @@ impl Directory {
             .collect())
     }
 
+    /// Writes a segment that was deleted while it was open back to its name.
+    pub fn write_back(&self, deleted: &Segment) -> io::Result<()> {
+        let temporary = self.path.join(WRITTEN_BACK);
+        let (mut from, mut to) = (&deleted.file, open_with_retry(|| File::create(&temporary))?);
+        from.rewind()?;
+        io::copy(&mut from, &mut to)?;
+        to.sync_all()?;
+        fs::rename(temporary, self.path_of(deleted.number))?;
+        self.sync()
+    }
+
     /// Gives up a purged segment: kept as a spare of ordinary size, or deleted.
     pub fn retire(&self, number: u64) -> io::Result<()> {
         let path = self.path_of(number);
-        let ordinary = fs::metadata(&path)?.len() == self.segment_bytes;
+        let ordinary = match fs::metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            found => found?.len() == self.segment_bytes,
+        };
         if ordinary && self.spares()?.len() < limits::LOG_SPARE_SEGMENTS {
             fs::rename(&path, self.path.join(format!("{number:016x}{SPARE}")))
         } else {

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::appender::{Appender, Blocks};
 use super::flusher::{self, Flusher, Queue, Shared, Waiter};
+use super::handle::LogHandle;
 use super::record::{Framed, Record};
 use super::recover::recover;
 use super::segment::Directory;
@@ -66,13 +67,20 @@ impl LogStorage {
         let active = found
             .active
             .map(|(segment, end)| Appender::new(&directory, segment, end, &mut blocks));
+        let segments = found
+            .segments
+            .iter()
+            .map(|number| directory.open_segment(*number));
         let flusher = Flusher {
             active: active.transpose().map_err(OpenError::Log)?,
             blocks,
             spares: SpareMaker::new(directory.clone()),
             directory: directory.clone(),
             next_number: found.next_number,
-            segments: found.segments,
+            segments: segments
+                .collect::<io::Result<_>>()
+                .map_err(OpenError::Log)?,
+            head: None,
             batch: Queue::default(),
             committed,
             sync_time: Duration::ZERO,
@@ -116,10 +124,13 @@ impl LogStorage {
     }
 
     pub fn reader(&self) -> LogReader {
-        LogReader {
+        LogReader::new(self.handle())
+    }
+
+    pub fn handle(&self) -> LogHandle {
+        LogHandle {
             shared: self.shared.clone(),
             directory: self.directory.clone(),
-            files: HashMap::new(),
         }
     }
 }
@@ -143,6 +154,14 @@ pub struct LogReader {
 }
 
 impl LogReader {
+    pub(super) fn new(log: LogHandle) -> Self {
+        Self {
+            shared: log.shared,
+            directory: log.directory,
+            files: HashMap::new(),
+        }
+    }
+
     fn read(&mut self, position: Position) -> io::Result<Entry> {
         if self.files.len() > 4 {
             self.files.clear();

@@ -28,6 +28,8 @@ type Outcome = Result<Bytes, PeerError>;
 pub struct Connection {
     out: mpsc::Sender<Frame>,
     next: AtomicU64,
+    /// The term in which this member, as leader, verified the process at the other end.
+    pub verified_term: AtomicU64,
     calls: Arc<Calls>,
 }
 
@@ -102,8 +104,14 @@ impl Connection {
         Ok(Self {
             out,
             next: AtomicU64::new(1),
+            verified_term: AtomicU64::new(0),
             calls,
         })
+    }
+
+    /// Fails all calls, those in progress too.
+    pub fn close(&self) {
+        self.calls.close();
     }
 
     pub fn is_open(&self) -> bool {

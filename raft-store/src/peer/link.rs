@@ -1,14 +1,15 @@
 //! The way to each other member: its addresses, and a connection that is made when it is needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -16,6 +17,7 @@ use super::connection::Connection;
 use super::frame::Kind;
 use super::handshake::{Hello, KnownMembers, LocalMember, Rejection};
 use super::net::PeerNetwork;
+use super::timers::Timers;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::raft::Membership;
 use crate::{Error, limits};
@@ -72,7 +74,7 @@ pub struct Peers {
     network: Arc<dyn PeerNetwork>,
     /// Where the connections' tasks run.
     runtime: tokio::runtime::Handle,
-    silence: Duration,
+    pub timers: Timers,
     metrics: Metrics,
     links: Mutex<BTreeMap<u64, Arc<Link>>>,
     roster: Mutex<KnownMembers>,
@@ -85,19 +87,18 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// `silence` is how long a member may say nothing before it is asked whether it still lives.
     pub fn new(
         me: LocalMember,
         network: Arc<dyn PeerNetwork>,
         runtime: tokio::runtime::Handle,
-        silence: Duration,
+        timers: Timers,
         metrics: Metrics,
     ) -> Self {
         Self {
             me,
             network,
             runtime,
-            silence,
+            timers,
             metrics,
             links: Mutex::default(),
             roster: Mutex::default(),
@@ -125,6 +126,22 @@ impl Peers {
         }
         let mut links = self.links.lock();
         links.retain(|id, _| membership.get_node(id).is_some());
+    }
+
+    /// To the most distant member; zero while none is known.
+    pub fn round_trip(&self) -> Duration {
+        let longest = self
+            .links
+            .lock()
+            .values()
+            .filter_map(|link| link.round_trip())
+            .max();
+        longest.unwrap_or_default().min(limits::MAX_ROUND_TRIP)
+    }
+
+    /// Towards the most distant member.
+    pub fn election_timeout(&self) -> Duration {
+        self.timers.election_timeout(self.round_trip())
     }
 
     pub fn roster(&self) -> KnownMembers {
@@ -158,7 +175,7 @@ impl Peers {
                 me: self.me,
                 network: self.network.clone(),
                 runtime: self.runtime.clone(),
-                silence: self.silence,
+                timers: self.timers,
                 metrics: self.metrics.clone(),
                 state: Mutex::default(),
                 asked: watch::Sender::new(0),
@@ -212,7 +229,7 @@ pub struct Link {
     me: LocalMember,
     network: Arc<dyn PeerNetwork>,
     runtime: tokio::runtime::Handle,
-    silence: Duration,
+    pub timers: Timers,
     metrics: Metrics,
     state: Mutex<State>,
     /// The newest index that the member must wait for before it serves a read.
@@ -222,49 +239,85 @@ pub struct Link {
 
 type Dialed = Result<Arc<Connection>, PeerError>;
 
+/// One of the two connections to a member. On a slow link, heartbeats and votes must not wait behind entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    Control,
+    Entries,
+}
+
+#[derive(Default)]
+struct LaneState {
+    open: Option<Arc<Connection>>,
+    dialing: Option<Shared<BoxFuture<'static, Dialed>>>,
+}
+
 #[derive(Default)]
 struct State {
     urls: Vec<String>,
     incarnation: u64,
-    open: Option<Arc<Connection>>,
-    dialing: Option<Shared<BoxFuture<'static, Dialed>>>,
+    lanes: [LaneState; 2],
+    /// All connections in use, and the address of each.
+    connections: Vec<(String, Weak<Connection>)>,
+    round_trips: VecDeque<Duration>,
     /// The last failure that was logged: each is logged once.
     told: String,
+    first_dial: Option<tokio::time::Instant>,
 }
 
 impl Link {
     fn set(&self, urls: &[String], incarnation: u64) {
+        self.redirect(urls);
+        self.state.lock().incarnation = incarnation;
+    }
+
+    /// New calls go to `urls`. Those in progress continue until the new address responds.
+    pub fn redirect(&self, urls: &[String]) {
         let mut state = self.state.lock();
         if state.urls != urls {
             state.urls = urls.to_vec();
-            // Calls go to the new address from now on; those in progress end where they went.
-            state.open = None;
-            state.dialing = None;
+            state.lanes = Default::default();
         }
-        state.incarnation = incarnation;
+    }
+
+    /// None until a probe was answered.
+    pub fn round_trip(&self) -> Option<Duration> {
+        self.state.lock().round_trips.iter().min().copied()
+    }
+
+    /// Records how long a probe took.
+    pub fn note_probe(&self, took: Duration) {
+        let samples = &mut self.state.lock().round_trips;
+        samples.push_front(took);
+        samples.truncate(limits::ROUND_TRIP_SAMPLES);
+    }
+
+    /// Towards this member.
+    pub fn election_timeout(&self) -> Duration {
+        self.timers
+            .election_timeout(self.round_trip().unwrap_or_default())
     }
 
     /// The open connection, or a new one. Those who wait share one attempt.
-    pub async fn connection(self: &Arc<Self>) -> Dialed {
+    pub async fn connection(self: &Arc<Self>, lane: Lane) -> Dialed {
         let dialing = {
-            let mut state = self.state.lock();
-            match &state.open {
+            let state = &mut *self.state.lock();
+            let LaneState { open, dialing } = &mut state.lanes[lane as usize];
+            match open {
                 Some(open) if open.is_open() => return Ok(open.clone()),
-                _ => state.open = None,
+                _ => *open = None,
             }
-            match &state.dialing {
-                Some(dialing) => dialing.clone(),
-                None => {
-                    let dialing = self.clone().dial(state.urls.clone(), state.incarnation);
-                    let task = self.runtime.spawn(dialing);
-                    let dialing = task
-                        .map(|dialed| dialed.unwrap_or(Err(PeerError::Broken)))
-                        .boxed()
-                        .shared();
-                    state.dialing = Some(dialing.clone());
-                    dialing
-                }
-            }
+            let dial = || {
+                let task = self.runtime.spawn(self.clone().dial(
+                    lane,
+                    state.urls.clone(),
+                    state.incarnation,
+                ));
+                task.map(|dialed| dialed.unwrap_or(Err(PeerError::Broken)))
+                    .boxed()
+                    .shared()
+            };
+            dialing.get_or_insert_with(dial).clone()
         };
         dialing.await
     }
@@ -278,38 +331,70 @@ impl Link {
         self.connect(&urls, incarnation).await
     }
 
-    async fn dial(self: Arc<Self>, urls: Vec<String>, incarnation: u64) -> Dialed {
+    async fn dial(self: Arc<Self>, lane: Lane, urls: Vec<String>, incarnation: u64) -> Dialed {
         let result = self.connect(&urls, incarnation).await;
-        self.settle(&urls, &result);
+        self.settle(lane, &urls, &result);
         result
     }
 
+    /// Begins another attempt after each election timeout, while the earlier ones go on: a distant member needs longer than that,
+    /// and a near one that comes back should not wait for TCP's backoff.
     async fn connect(&self, urls: &[String], incarnation: u64) -> Dialed {
         let hello = Hello::to_member(self.me, self.id, incarnation);
-        let mut result = Err(PeerError::NoAddress);
-        for url in urls {
-            let connect = async {
-                let stream = self.network.dial(url).await?;
-                let metrics = self.metrics.of_peer(self.id);
-                Connection::open(stream, &hello, &self.runtime, self.silence, metrics).await
-            };
-            result = match tokio::time::timeout(self.silence, connect).await {
-                Ok(Ok(connection)) => Ok(Arc::new(connection)),
-                Ok(Err(error)) => Err(error),
-                Err(_) => Err(PeerError::Unreachable("timed out".to_owned())),
-            };
-            if result.is_ok() {
-                break;
+        let (mut attempts, mut failures) = (FuturesUnordered::new(), 0);
+        for url in urls.iter().cycle() {
+            attempts.push(self.attempt(url, &hello));
+            if let Ok(Some(result)) =
+                tokio::time::timeout(self.election_timeout(), attempts.next()).await
+            {
+                if result.is_ok() || failures + 1 == urls.len() {
+                    return result;
+                }
+                failures += 1;
             }
         }
-        result
+        Err(PeerError::NoAddress)
     }
 
-    fn settle(&self, urls: &[String], result: &Dialed) {
+    async fn attempt(&self, url: &String, hello: &Hello) -> Dialed {
+        let open = async {
+            let stream = self.network.dial(url).await?;
+            let metrics = self.metrics.of_peer(self.id);
+            Connection::open(
+                stream,
+                hello,
+                &self.runtime,
+                self.election_timeout(),
+                metrics,
+            )
+            .await
+        };
+        let opened = tokio::time::timeout(self.timers.response_timeout(), open).await;
+        let connection =
+            Arc::new(opened.map_err(|_| PeerError::Unreachable("timed out".to_owned()))??);
+        let State {
+            urls, connections, ..
+        } = &mut *self.state.lock();
+        if !urls.contains(url) {
+            return Err(PeerError::Unreachable("it has moved".to_owned()));
+        }
+        // The process at a former address must not count beside this one.
+        let former = connections.iter().filter(|(url, _)| !urls.contains(url));
+        former
+            .filter_map(|(_, former)| former.upgrade())
+            .for_each(|former| former.close());
+        connections.retain(|(_, connection)| connection.strong_count() > 0);
+        connections.push((url.clone(), Arc::downgrade(&connection)));
+        Ok(connection)
+    }
+
+    fn settle(&self, lane: Lane, urls: &[String], result: &Dialed) {
         let mut state = self.state.lock();
         if state.urls == urls {
-            state.dialing = None;
-            state.open = result.clone().ok();
+            state.lanes[lane as usize] = LaneState {
+                open: result.clone().ok(),
+                dialing: None,
+            };
         }
         match result {
             Ok(_) => {
@@ -319,7 +404,15 @@ impl Link {
             }
             Err(error) => {
                 let error = error.to_string();
-                if state.told != error {
+                // A member that was just added, or starts together with this one, does not listen yet.
+                let known_for = state
+                    .first_dial
+                    .get_or_insert_with(tokio::time::Instant::now)
+                    .elapsed();
+                let may_be_starting = state.round_trips.is_empty()
+                    && known_for < limits::PEER_RESPONSE_TIMEOUT
+                    && matches!(result, Err(PeerError::NotListening | PeerError::NoAddress));
+                if state.told != error && !may_be_starting {
                     tracing::warn!(member = format_args!("{:x}", self.id), ?urls, %error, "failed to connect to a peer");
                     state.told = error;
                 }
@@ -346,7 +439,11 @@ impl Link {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        let call = async { self.connection().await?.start(kind, body)?.await };
+        let lane = match kind {
+            Kind::Propose => Lane::Entries,
+            _ => Lane::Control,
+        };
+        let call = async { self.connection(lane).await?.start(kind, body)?.await };
         match tokio::time::timeout(timeout, call).await {
             Ok(response) => response,
             Err(_) => Err(PeerError::Timeout),

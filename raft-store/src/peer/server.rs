@@ -10,14 +10,16 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use super::connection::write_frames;
 use super::frame::{Frame, Kind};
 use super::handshake::{Hello, check};
 use super::link::Peers;
-use super::net::{PeerListener, PeerStream};
+use super::net::{PeerListener, PeerNetwork, PeerStream};
+use super::progress::ProgressReader;
 use crate::metrics::PeerMetrics;
-use crate::{Error, limits};
+use crate::{Error, OpenError, limits};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,13 +35,37 @@ pub trait Service: Send + Sync {
     fn closed(&self, from: u64);
 }
 
-/// Serves one listener until it fails.
-pub async fn serve(
-    mut listener: Box<dyn PeerListener>,
-    peers: Arc<Peers>,
-    service: Arc<dyn Service>,
-) {
-    let mut connections = tokio::task::JoinSet::new();
+/// Listens at all of `urls`.
+pub async fn listen(
+    urls: &[String],
+    network: &dyn PeerNetwork,
+) -> Result<Vec<Box<dyn PeerListener>>, OpenError> {
+    let mut listeners = Vec::new();
+    for url in urls {
+        let listener = network.listen(url).await;
+        listeners.push(listener.map_err(|source| OpenError::Listen {
+            url: url.clone(),
+            source,
+        })?);
+        tracing::info!(%url, "listening for other members");
+    }
+    Ok(listeners)
+}
+
+/// Serves the listeners until the returned tasks are dropped.
+pub fn serve_all(
+    listeners: Vec<Box<dyn PeerListener>>,
+    peers: &Arc<Peers>,
+    service: &Arc<dyn Service>,
+) -> JoinSet<()> {
+    listeners
+        .into_iter()
+        .map(|listener| serve(listener, peers.clone(), service.clone()))
+        .collect()
+}
+
+async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: Arc<dyn Service>) {
+    let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             Some(_) = connections.join_next() => {}
@@ -103,6 +129,7 @@ async fn serve_calls(
 ) -> io::Result<()> {
     let (read, write) = tokio::io::split(stream);
     let (out, frames) = mpsc::channel(limits::PEER_CALLS);
+    let read = ProgressReader::new(read, out.clone());
     let mut read = BufReader::with_capacity(limits::PEER_BUFFER_BYTES, read);
     let mut writing = std::pin::pin!(write_frames(write, frames, &metrics.sent));
     let mut calls = FuturesUnordered::new();
@@ -133,11 +160,12 @@ async fn serve_calls(
     }
 }
 
-type Reader = BufReader<tokio::io::ReadHalf<Box<dyn PeerStream>>>;
+type Reader = BufReader<ProgressReader<tokio::io::ReadHalf<Box<dyn PeerStream>>>>;
 
 /// Reads a frame; lent out and given back, so that it is never cut short half way.
 async fn read_one(reader: &mut Reader, limit: usize) -> (&mut Reader, io::Result<Option<Frame>>) {
     let frame = Frame::read(reader, limit).await;
+    reader.get_mut().frame_ended();
     (reader, frame)
 }
 

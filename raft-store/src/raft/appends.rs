@@ -1,21 +1,24 @@
 //! The stream of appends to one follower: pipelined, answered in order. A notice that entries are committed waits a little for the
 //! next entries, which carry it along, unless somebody waits for it.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select};
 use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::commit_notice::Notices;
 use super::types::{LogId, TypeConfig};
+use super::verifier::{Unverified, Verifier};
 use crate::limits;
-use crate::peer::{Connection, Kind, Link, PeerError, decode_append_response, encode_append};
+use crate::peer::{Connection, Kind, Lane, Link, PeerError, decode_append_response, encode_append};
+use crate::planted::{Bug, planted};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
@@ -23,6 +26,8 @@ type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
 /// Appends in progress on one connection.
 pub struct Appends<S> {
     link: Arc<Link>,
+    lane: Lane,
+    verifier: Arc<Verifier>,
     /// Made for the first request: openraft waits before that one if the last attempt failed.
     connection: Option<Arc<Connection>>,
     input: S,
@@ -39,10 +44,12 @@ pub struct Appends<S> {
 }
 
 impl<S: Stream<Item = Request> + Unpin> Appends<S> {
-    pub fn new(link: Arc<Link>, input: S) -> Self {
+    pub fn new(link: Arc<Link>, lane: Lane, verifier: Arc<Verifier>, input: S) -> Self {
         Self {
             asked: link.asked.subscribe(),
             link,
+            lane,
+            verifier,
             connection: None,
             input,
             more: true,
@@ -84,7 +91,11 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             if let Some(request) = request
                 && let Err(error) = self.start(&request).await
             {
-                return Some((Err(error), None));
+                let response = match error {
+                    Unverified::Peer(error) => Err(error),
+                    Unverified::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
+                };
+                return Some((response, None));
             }
         }
     }
@@ -102,7 +113,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         None
     }
 
-    async fn start(&mut self, request: &Request) -> Result<(), PeerError> {
+    async fn start(&mut self, request: &Request) -> Result<(), Unverified> {
         self.notices
             .sent(self.link.id, &request.entries, request.leader_commit);
         // A heartbeat, or a commit notice: nothing is written for it.
@@ -114,7 +125,13 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         }
         let connection = match &self.connection {
             Some(connection) => connection,
-            None => self.connection.insert(self.link.connection().await?),
+            None => {
+                let connection = self.link.connection(self.lane).await?;
+                self.verifier
+                    .verify(self.link.id, &connection, request.vote)
+                    .await?;
+                self.connection.insert(connection)
+            }
         };
         let previous = request.prev_log_id;
         let last = request
@@ -122,10 +139,16 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             .last()
             .map(|entry| entry.log_id)
             .or(previous);
-        let call = connection.start(Kind::Append, encode_append(request));
+        let body = encode_append(request);
+        let repeat = (self.lane == Lane::Control)
+            .then(|| repeat(connection.clone(), body.clone(), self.link.timers.heartbeat));
+        let call = connection.start(Kind::Append, body);
         let heartbeat = heartbeat.then(|| (self.link.clone(), Instant::now()));
         let response = async move {
-            let response = call?.await?;
+            let response = match repeat {
+                Some(repeat) => select(call?, pin!(repeat)).await.factor_first().0?,
+                None => call?.await?,
+            };
             if let Some((link, begun)) = heartbeat {
                 link.note_round_trip(begun.elapsed());
             }
@@ -133,6 +156,22 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
         };
         self.under_way.push_back(response.boxed());
         Ok(())
+    }
+}
+
+/// Sends a heartbeat again at every interval, until the connection fails. openraft sends the next one only after the response, which
+/// takes longer where the follower is distant or its disk is slow.
+async fn repeat(
+    connection: Arc<Connection>,
+    heartbeat: Bytes,
+    interval: Duration,
+) -> Result<Bytes, PeerError> {
+    loop {
+        sleep(interval).await;
+        if planted(Bug::DropLateHeartbeat) {
+            return Err(PeerError::Timeout);
+        }
+        connection.start(Kind::Append, heartbeat.clone())?;
     }
 }
 

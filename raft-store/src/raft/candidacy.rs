@@ -1,6 +1,6 @@
 //! Elections on slow disks: one candidate at a time, and votes that are on their way to the disk before they are asked for.
 //!
-//! Openraft repeats a candidacy that was not answered within a fifth of the election timeout, and counts no later response. A
+//! A candidacy that has not succeeded within a fifth to a half of the election timeout is repeated in a later term. A
 //! vote is answered once it is on the disk; where that takes longer, rivals would overtake each other forever. So whoever
 //! grants a pre-vote begins at once to write down the vote that will follow, while the candidate writes its own: nobody
 //! knows of it yet, and a promise that is kept too early is still kept. And for as long as the disk needs, no other pre-vote

@@ -17,11 +17,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::candidacy::Candidacy;
+use super::election::Election;
 use super::membership::is_witness;
 use super::network::Network;
 use super::state_machine::StateMachine;
 use super::types::{LogId, Membership, TypeConfig, Vote};
-use crate::config::Config;
 use crate::peer::{Kind, PeerError, Peers};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -40,8 +40,7 @@ pub struct Failover {
     candidacy: Arc<Candidacy>,
     heard: watch::Receiver<Instant>,
     heartbeat: Duration,
-    /// After this the leader's lease is over, and the election is left to the timer.
-    limit: Duration,
+    election: Arc<Election>,
     closed: Notify,
     /// Any later contact, with that leader or another, voids it.
     lost: Mutex<Option<Contact>>,
@@ -52,15 +51,15 @@ impl Failover {
         raft: &Raft,
         network: &Network,
         heard: watch::Receiver<Instant>,
-        config: &Config,
+        election: Arc<Election>,
     ) -> Self {
         Self {
             raft: raft.clone(),
             peers: network.peers.clone(),
             candidacy: network.candidacy.clone(),
             heard,
-            heartbeat: config.heartbeat,
-            limit: config.election_timeout / 2,
+            heartbeat: network.peers.timers.heartbeat,
+            election,
             closed: Notify::new(),
             lost: Mutex::default(),
         }
@@ -93,8 +92,15 @@ impl Failover {
     pub async fn run(&self) {
         loop {
             self.closed.notified().await;
-            self.replace_leader(Instant::now() + self.limit).await;
+            if self.election.may_stand() {
+                self.replace_leader(Instant::now() + self.limit()).await;
+            }
         }
+    }
+
+    /// After this the leader's lease is over, and the election is left to the timer.
+    fn limit(&self) -> Duration {
+        self.peers.election_timeout() / 2
     }
 
     fn leader(&self) -> Option<u64> {
@@ -150,7 +156,7 @@ impl Failover {
     async fn has_ended(&self, leader: u64, contact: Contact) -> bool {
         let link = self.peers.link(leader);
         while self.contact() == contact {
-            match link.call(Kind::Ping, Bytes::new(), self.limit).await {
+            match link.call(Kind::Ping, Bytes::new(), self.limit()).await {
                 Ok(_) => return false,
                 Err(PeerError::NotListening) => return true,
                 // The sockets of a process close one by one.
@@ -177,7 +183,8 @@ impl Failover {
         {
             let (link, body) = (self.peers.link(id), body.clone());
             asked.push(async move {
-                let response = link.call(Kind::PreVote, body, self.heartbeat).await.ok()?;
+                let timeout = self.heartbeat + 2 * link.round_trip().unwrap_or_default();
+                let response = link.call(Kind::PreVote, body, timeout).await.ok()?;
                 Some((id, serde_json::from_slice(&response).ok()?))
             });
         }

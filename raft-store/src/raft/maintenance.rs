@@ -13,7 +13,7 @@ use super::reconfigure::{Reconfigure, ask_leader};
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
 use crate::config::Config;
-use crate::peer::{Kind, Peers};
+use crate::peer::Peers;
 use crate::{Error, Leadership};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -63,6 +63,24 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
     }
 }
 
+/// What this member publishes about itself.
+pub fn attributes(peers: &Peers, config: &Config) -> Change {
+    Change::Publish {
+        id: peers.me.member,
+        name: config.name.clone(),
+        client_urls: config.client_urls.clone(),
+        incarnation: peers.me.incarnation,
+        peer_urls: own_urls(config),
+    }
+}
+
+/// None if only an operator changes them.
+fn own_urls(config: &Config) -> Option<Vec<String>> {
+    let mut urls = config.peer_urls.clone();
+    urls.sort();
+    config.peer_urls_may_change.then_some(urls)
+}
+
 /// Publishes this member's name and client URLs, and what distinguishes its data from other data under its id.
 pub async fn publish(
     raft: &Raft,
@@ -72,18 +90,7 @@ pub async fn publish(
     mut leadership: watch::Receiver<Leadership>,
     published: watch::Sender<bool>,
 ) {
-    let moved_to = config.peer_urls_may_change.then(|| {
-        let mut urls = config.peer_urls.clone();
-        urls.sort();
-        urls
-    });
-    let change = Change::Publish {
-        id: peers.me.member,
-        name: config.name.clone(),
-        client_urls: config.client_urls.clone(),
-        incarnation: peers.me.incarnation,
-        peer_urls: moved_to.clone(),
-    };
+    let (moved_to, change) = (own_urls(config), attributes(peers, config));
     let mut metrics = raft.server_metrics();
     loop {
         let known = {
@@ -122,45 +129,12 @@ pub async fn publish(
                 }
                 continue;
             }
-            if moved {
-                // Nobody finds this member where it is now, so it hears of no leader: it asks all whom it knows.
-                ask_everyone(raft, peers, config, &change).await;
-                tokio::select! {
-                    () = tokio::time::sleep(config.election_timeout) => {}
-                    changed = leadership.changed() => if changed.is_err() { return },
-                }
-                continue;
-            }
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
         }
     }
-}
-
-/// Asks every other member for a change: whichever leads carries it out, the others refuse.
-async fn ask_everyone(raft: &Raft, peers: &Arc<Peers>, config: &Config, change: &Change) {
-    let members: Vec<u64> = {
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let nodes = metrics.membership_config.membership().nodes();
-        nodes.map(|(id, _)| *id).collect()
-    };
-    let body = serde_json::to_vec(change).expect("a change is JSON");
-    let others = members.into_iter().filter(|id| *id != peers.me.member);
-    let asked = others.map(|id| {
-        let (link, body) = (peers.link(id), body.clone());
-        async move {
-            let response = link
-                .call(Kind::ChangeMembers, body.into(), config.election_timeout)
-                .await;
-            if let Err(error) = response {
-                tracing::debug!(member = format_args!("{id:x}"), %error, "a peer did not accept this member's new peer URLs");
-            }
-        }
-    });
-    futures::future::join_all(asked).await;
 }
 
 /// As leader: ends a change that a former leader left half done, and promotes new voters that have caught up.

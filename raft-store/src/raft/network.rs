@@ -24,17 +24,21 @@ use super::candidacy::Candidacy;
 use super::snapshot::{RaftSnapshot, StateSnapshot};
 use super::transfer;
 use super::types::{MemberInfo, TypeConfig, Vote};
+use super::verifier::Verifier;
 use crate::Error;
-use crate::peer::{Kind, Link, PeerError, Peers, Rejection, decode_append_response, encode_append};
+use crate::peer::{
+    Kind, Lane, Link, PeerError, Peers, Rejection, decode_append_response, encode_append,
+};
 
 type C = TypeConfig;
 type Rpc<T> = Result<T, RPCError<C>>;
 
-/// Makes the client for each peer. They share one connection.
+/// Makes the client for each peer.
 #[derive(Clone)]
 pub struct Network {
     pub peers: Arc<Peers>,
     pub candidacy: Arc<Candidacy>,
+    pub verifier: Arc<Verifier>,
 }
 
 /// The client for one peer.
@@ -42,6 +46,9 @@ pub struct Peer {
     peers: Arc<Peers>,
     candidacy: Arc<Candidacy>,
     link: Arc<Link>,
+    /// Of its appends.
+    lane: Lane,
+    verifier: Arc<Verifier>,
 }
 
 impl RaftNetworkFactory<C> for Network {
@@ -52,6 +59,15 @@ impl RaftNetworkFactory<C> for Network {
             peers: self.peers.clone(),
             candidacy: self.candidacy.clone(),
             link: self.peers.link(target),
+            lane: Lane::Entries,
+            verifier: self.verifier.clone(),
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberInfo) -> Peer {
+        Peer {
+            lane: Lane::Control,
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -132,7 +148,9 @@ impl RaftNetworkV2<C> for Peer {
     {
         let (ends, timeout) = (self.ends(), option.hard_ttl());
         async move {
-            let responses = Appends::new(self.link.clone(), input).responses();
+            let responses =
+                Appends::new(self.link.clone(), self.lane, self.verifier.clone(), input)
+                    .responses();
             let responses = responses
                 .map(move |response| response.map_err(|error| ends.error(&error, timeout)));
             Ok(responses.boxed())
@@ -164,7 +182,7 @@ impl RaftNetworkV2<C> for Peer {
             return Err(Unreachable::from_string("the state is not loaded yet").into());
         };
         tokio::select! {
-            sent = transfer::send(&self.link, vote, source) => sent.map_err(|error| {
+            sent = transfer::send(&self.link, &self.verifier, vote, source) => sent.map_err(|error| {
                 tracing::warn!(member = format_args!("{:x}", self.link.id), %error, "failed to send a snapshot to a peer");
                 self.ends().error(&error, option.hard_ttl()).into()
             }),

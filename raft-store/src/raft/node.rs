@@ -10,28 +10,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::SnapshotPolicy;
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::candidacy::Candidacy;
-use super::clock::keep_time;
+use super::election::Election;
 use super::failover::Failover;
-use super::maintenance::{checkpoint, publish, take_care};
+use super::hash_check::HashCheck;
+use super::integrity::Integrity;
+use super::maintenance::{attributes, checkpoint, publish, take_care};
+use super::membership::Change;
 use super::network::Network;
 use super::observe::{ApplyWatches, watch_leadership, watch_members};
+use super::prober::Prober;
 use super::reconfigure::Reconfigure;
+use super::relocation::keep_address;
 use super::service::{Accepted, PeerService};
 use super::state_machine::StateMachine;
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use super::witness::yield_leadership;
-use crate::config::{Config, OpenError};
-use crate::disk::Disk;
+use crate::config::{Config, OpenError, Options};
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
-use crate::peer::{LocalMember, PeerListener, PeerNetwork, Peers, Service, serve};
+use crate::peer::{LocalMember, PeerNetwork, Peers, Service, Timers, listen, serve_all};
+use crate::planted::{Bug, planted};
+use crate::repair::{Defect, is_damage};
 use crate::store::driver::Driver;
 use crate::store::leader_leases::LeaderLeases;
 use crate::store::lessor::Lessor;
@@ -42,19 +49,24 @@ use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Everything a member is made of.
+/// What Raft takes over.
+pub struct Storage {
+    pub log: LogStorage,
+    pub state_machine: StateMachine,
+}
+
+/// Everything else that a member is made of.
 pub struct Parts {
     pub config: Config,
+    pub options: Options,
     pub me: LocalMember,
     /// The members of a cluster that begins, if this is one of its founders.
     pub founders: Option<BTreeMap<u64, MemberInfo>>,
     pub network: Arc<dyn PeerNetwork>,
     /// Where other members' snapshots are taken in.
     pub snapshots: PathBuf,
-    pub disk: Arc<Disk>,
-    pub log: LogStorage,
+    pub integrity: Arc<Integrity>,
     pub log_kept: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
-    pub state_machine: StateMachine,
     pub proposals: Arc<Proposals>,
     pub lessor: Arc<Lessor>,
     pub leases: Arc<LeaderLeases>,
@@ -72,6 +84,7 @@ pub struct Parts {
 pub struct Node {
     pub raft: Raft,
     pub peers: Arc<Peers>,
+    pub prober: Arc<Prober>,
     pub reconfigure: Arc<Reconfigure>,
     /// That of the member's thread.
     pub runtime: Handle,
@@ -85,42 +98,31 @@ pub struct Node {
 
 /// What is known once the member runs.
 struct Running {
-    raft: Raft,
-    peers: Arc<Peers>,
+    prober: Arc<Prober>,
     reconfigure: Arc<Reconfigure>,
     runtime: Handle,
-}
-
-impl Running {
-    fn here(raft: &Raft, peers: &Arc<Peers>, reconfigure: &Arc<Reconfigure>) -> Self {
-        Self {
-            raft: raft.clone(),
-            peers: peers.clone(),
-            reconfigure: reconfigure.clone(),
-            runtime: Handle::current(),
-        }
-    }
 }
 
 type Started = oneshot::Sender<Result<Running, OpenError>>;
 
 impl Node {
     /// Starts the member's thread and returns once Raft runs (not yet led).
-    pub async fn start(parts: Parts) -> Result<Self, OpenError> {
+    pub async fn start(parts: Parts, storage: Storage) -> Result<Self, OpenError> {
         let (stop, stopped) = oneshot::channel();
         let (started, running) = oneshot::channel();
         let (ending, ended) = watch::channel(None);
         let (publishing, published) = watch::channel(false);
         let thread = Background::start("raft", move || async move {
-            ending.send_replace(run(parts, started, stopped, publishing).await);
+            ending.send_replace(run(parts, storage, started, stopped, publishing).await);
         });
         let thread = thread.map_err(|error| OpenError::Raft(error.to_string()))?;
         let running = running
             .await
             .map_err(|_| OpenError::Raft("the Raft thread has exited".to_owned()))??;
         Ok(Self {
-            raft: running.raft,
-            peers: running.peers,
+            raft: running.prober.raft.clone(),
+            peers: running.prober.peers.clone(),
+            prober: running.prober,
             reconfigure: running.reconfigure,
             runtime: running.runtime,
             published,
@@ -157,20 +159,23 @@ impl Drop for Node {
 /// Runs the member until it is stopped, or cannot go on: then says why.
 async fn run(
     parts: Parts,
+    storage: Storage,
     started: Started,
     stopped: oneshot::Receiver<()>,
     published: watch::Sender<bool>,
 ) -> Option<String> {
     let proposals = parts.proposals.clone();
     let leads = parts.leads.clone();
-    let (running, mut work) = match Box::pin(start(parts, published)).await {
+    let integrity = parts.integrity.clone();
+    let mut ending = integrity.ending.subscribe();
+    let (running, mut work) = match Box::pin(start(parts, storage, published)).await {
         Ok(started) => started,
         Err(error) => {
             drop(started.send(Err(error)));
             return None;
         }
     };
-    let (raft, mut excluded) = (running.raft.clone(), running.peers.excluded());
+    let (raft, mut excluded) = (running.prober.raft.clone(), running.prober.peers.excluded());
     if started.send(Ok(running)).is_err() {
         return None;
     }
@@ -179,8 +184,9 @@ async fn run(
         rejection = excluded.wait_for(Option::is_some) => {
             rejection.ok().and_then(|rejection| rejection.as_ref().map(ToString::to_string))
         }
+        why = ending.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()),
         // Whichever ends first.
-        _ = work.join_next() => Some("Raft has stopped".to_owned()),
+        _ = work.join_next() => Some(why_stopped(&raft, &integrity)),
     };
     if let Some(why) = &why {
         tracing::error!(%why, "this store member is stopping");
@@ -194,34 +200,32 @@ async fn run(
     why
 }
 
+/// If damaged data has stopped Raft, the next start repairs it.
+fn why_stopped(raft: &Raft, integrity: &Integrity) -> String {
+    let Err(error) = raft.metrics().borrow_watched().running_state.clone() else {
+        return "Raft has stopped".to_owned();
+    };
+    if is_damage(&error) {
+        integrity.end_for_repair(Defect::Unreadable, &error.to_string());
+    }
+    format!("Raft has stopped: {error}")
+}
+
 /// Puts the member together; the tasks that are returned beside it do its work.
 async fn start(
     parts: Parts,
+    storage: Storage,
     published: watch::Sender<bool>,
 ) -> Result<(Running, JoinSet<()>), OpenError> {
-    let (config, network) = (&parts.config, network(&parts));
-    let Network { peers, candidacy } = network.clone();
-    let listeners = listen(config, &*parts.network).await?;
-    let (log, state) = (parts.log, parts.state_machine);
-    let raft = start_raft(config, parts.me.member, network.clone(), log, state).await?;
-    take_lead(&raft, &peers, parts.founders, &parts.sole_voter).await?;
+    let (config, network) = (&parts.config, network(&parts, &storage.log));
+    let peers = network.peers.clone();
+    let listeners = listen(&config.listen_peer_urls, &*parts.network).await?;
+    let raft = start_raft(network.clone(), storage).await?;
+    if !parts.integrity.repairs.is_pending() {
+        take_lead(&raft, &peers, parts.founders.clone(), &parts.sole_voter).await?;
+    }
     parts.followed.set_members(&raft, &peers).await?;
-    let reconfigure = Arc::new(Reconfigure::new(parts.me.member, config.election_timeout));
-    let (heard, hearing) = watch::channel(tokio::time::Instant::now());
-    let failover = Arc::new(Failover::new(&raft, &network, hearing.clone(), config));
-    let service: Arc<dyn Service> = Arc::new(PeerService {
-        raft: raft.clone(),
-        peers: peers.clone(),
-        reads: parts.reads.clone(),
-        leases: parts.leases.clone(),
-        reconfigure: reconfigure.clone(),
-        accepted: Accepted::default(),
-        candidacy: candidacy.clone(),
-        failover: failover.clone(),
-        incoming: Incoming::new(parts.snapshots, parts.me.cluster),
-        disk: parts.disk,
-        heard,
-    });
+    let service = Arc::new(service(&parts, &raft, &network));
     let leadership = parts.leadership.subscribe();
     let driver = Driver {
         raft: raft.clone(),
@@ -240,92 +244,124 @@ async fn start(
         request_timeout: config.request_timeout(),
         retry: config.heartbeat,
     };
-    let running = Running::here(&raft, &peers, &reconfigure);
+    let (prober, reconfigure) = (service.prober.clone(), service.reconfigure.clone());
+    let running = Running {
+        prober: prober.clone(),
+        reconfigure: reconfigure.clone(),
+        runtime: Handle::current(),
+    };
+    // Tasks, those that every write wakes apart: to wake the thread's outermost future costs a system call.
+    let mut work = serve_all(listeners, &peers, &(service.clone() as Arc<dyn Service>));
+    work.spawn(driver.run());
+    work.spawn(rounds.run(parts.waiters));
+    work.spawn(verify(
+        service.clone(),
+        attributes(&peers, config),
+        parts.options,
+        leadership.clone(),
+    ));
     let (lessor, proposals, config) = (parts.lessor, parts.proposals, parts.config);
-    let (waiters, due, kept) = (parts.waiters, parts.checkpoint_due, parts.log_kept);
+    let (due, kept) = (parts.checkpoint_due, parts.log_kept);
     let (sender, leads, mut followed) = (parts.leadership, parts.leads, parts.followed);
-    let servers = serve_all(listeners, &peers, &service);
-    let care = async move {
-        let _servers = servers;
+    work.spawn(async move {
         tokio::select! {
             () = lessor.run(leadership.clone(), proposals) => {}
             () = checkpoint(&raft, &due, &*kept) => {}
             () = watch_members(&raft, &peers, followed.removed.clone()) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
             () = take_care(&raft, &reconfigure, config.heartbeat) => {}
-            () = failover.run() => {}
-            _ = yield_leadership(&raft, &reconfigure, &candidacy, leadership.clone(), config.election_timeout / 2) => {}
-            () = keep_time(&raft, hearing.clone(), config.heartbeat) => {}
-            () = watch_leadership(&raft, &mut followed.term, hearing, &sender, &leads, config.quorum_silence()) => {}
+            () = service.failover.run() => {}
+            _ = yield_leadership(&raft, &reconfigure, &network.candidacy, leadership.clone(), config.election_timeout / 2) => {}
+            _ = service.election.run() => {}
+            () = watch_leadership(&prober, &mut followed.term, service.heard.subscribe(), &sender, &leads) => {}
         }
-    };
-    // Tasks, those that every write wakes apart: to wake the thread's outermost future costs a system call.
-    let mut work = JoinSet::new();
-    work.spawn(driver.run());
-    work.spawn(rounds.run(waiters));
-    work.spawn(care);
+    });
     Ok((running, work))
 }
 
-fn network(parts: &Parts) -> Network {
+/// Keeps verifying the member's data and identity, and the others' health.
+async fn verify(
+    service: Arc<PeerService>,
+    attributes: Change,
+    options: Options,
+    leadership: watch::Receiver<Leadership>,
+) {
+    let prober = &service.prober;
+    tokio::join!(
+        prober.run(),
+        prober.integrity.watch_files(&prober.raft),
+        keep_address(prober, &attributes, leadership),
+        service.hash_check.run(options.hash_check_interval),
+    );
+}
+
+fn service(parts: &Parts, raft: &Raft, network: &Network) -> PeerService {
+    let prober = Arc::new(Prober::new(
+        raft.clone(),
+        network.peers.clone(),
+        parts.integrity.clone(),
+    ));
+    network.verifier.prober.get_or_init(|| prober.clone());
+    let (heard, hearing) = watch::channel(tokio::time::Instant::now());
+    let election = Arc::new(Election::new(
+        prober.clone(),
+        network.candidacy.clone(),
+        hearing.clone(),
+    ));
+    PeerService {
+        raft: raft.clone(),
+        peers: network.peers.clone(),
+        reads: parts.reads.clone(),
+        leases: parts.leases.clone(),
+        reconfigure: Arc::new(Reconfigure::new(
+            parts.me.member,
+            parts.config.election_timeout,
+        )),
+        accepted: Accepted::default(),
+        failover: Arc::new(Failover::new(raft, network, hearing, election.clone())),
+        election,
+        hash_check: Arc::new(HashCheck {
+            prober: prober.clone(),
+            view: parts.leases.view.clone(),
+            applied: parts.followed.index.clone(),
+            reads: parts.reads.clone(),
+        }),
+        prober,
+        incoming: Incoming::new(parts.snapshots.clone(), parts.me.cluster),
+        disk: parts.integrity.disk.clone(),
+        heard,
+    }
+}
+
+fn network(parts: &Parts, log: &LogStorage) -> Network {
     let peers = Peers::new(
         parts.me,
         parts.network.clone(),
         Handle::current(),
-        parts.config.election_timeout,
+        Timers::new(&parts.config, &parts.options),
         parts.metrics.clone(),
     );
     Network {
         peers: Arc::new(peers),
-        candidacy: Arc::new(Candidacy::new(parts.log.votes())),
+        candidacy: Arc::new(Candidacy::new(log.votes())),
+        verifier: Arc::default(),
     }
 }
 
-fn serve_all(
-    listeners: Vec<Box<dyn PeerListener>>,
-    peers: &Arc<Peers>,
-    service: &Arc<dyn Service>,
-) -> JoinSet<()> {
-    let servers = listeners.into_iter();
-    servers
-        .map(|listener| serve(listener, peers.clone(), service.clone()))
-        .collect()
-}
-
-async fn listen(
-    config: &Config,
-    network: &dyn PeerNetwork,
-) -> Result<Vec<Box<dyn PeerListener>>, OpenError> {
-    let mut listeners = Vec::new();
-    for url in &config.listen_peer_urls {
-        let listener = network.listen(url).await;
-        listeners.push(listener.map_err(|source| OpenError::Listen {
-            url: url.clone(),
-            source,
-        })?);
-        tracing::info!(%url, "listening for other members");
-    }
-    Ok(listeners)
-}
-
-async fn start_raft(
-    config: &Config,
-    member: u64,
-    network: Network,
-    log: LogStorage,
-    state_machine: StateMachine,
-) -> Result<Raft, OpenError> {
+async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenError> {
     let failed = |error: String| OpenError::Raft(error);
     let millis = |duration: std::time::Duration| duration.as_millis() as u64;
-    let (heartbeat, election) = (millis(config.heartbeat), millis(config.election_timeout));
-    // A voter stands for election when it has heard nothing for the longest timeout and a random part between both:
-    // between seven tenths of the election timeout and the whole of it. See docs/adr/0011.
-    let min = (election / 5).max(heartbeat + heartbeat / 2);
+    let (member, timers) = (network.peers.me.member, network.peers.timers);
+    let heartbeat = millis(timers.heartbeat);
     let raft_config = openraft::Config {
         cluster_name: "store".to_owned(),
-        heartbeat_interval: heartbeat,
-        election_timeout_min: min,
-        election_timeout_max: (election / 2).max(min + heartbeat),
+        // `Election` keeps the time. What is left of these is how long openraft waits for responses (docs/adr/0097).
+        enable_tick: false,
+        heartbeat_interval: millis(timers.response_timeout()),
+        election_timeout_min: millis(timers.vote_timeout()),
+        election_timeout_max: millis(timers.vote_timeout()) + 1,
+        // A member that is repaired begins with an empty log. `Verifier` holds back any other whose log went back.
+        allow_log_reversion: Some(!planted(Bug::IgnoreReversion)),
         // Checkpoints follow the log's size, not its number of entries.
         snapshot_policy: SnapshotPolicy::Never,
         // The log is kept by its size: see `checkpoint`.
@@ -345,7 +381,14 @@ async fn start_raft(
             .validate()
             .map_err(|error| failed(error.to_string()))?,
     );
-    let raft = Raft::new(member, raft_config, network, log, state_machine).await;
+    let raft = Raft::new(
+        member,
+        raft_config,
+        network,
+        storage.log,
+        storage.state_machine,
+    )
+    .await;
     raft.map_err(|error| failed(error.to_string()))
 }
 

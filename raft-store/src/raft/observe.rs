@@ -9,6 +9,7 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::prober::Prober;
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
 use crate::peer::{Peers, Rejection};
@@ -134,22 +135,23 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
 }
 
 /// Publishes the leader. This member counts as leader once it has applied an entry of its own term. One that no quorum has
-/// answered for `limit` knows of no leader, for another may lead by now; and neither does one that has not heard of its
+/// answered for two election timeouts knows of no leader, for another may lead by now; and neither does one that has not heard of its
 /// leader for so long: Raft itself names that one until there is another.
 pub async fn watch_leadership(
-    raft: &Raft,
+    prober: &Prober,
     applied_term: &mut watch::Receiver<u64>,
     mut heard: watch::Receiver<Instant>,
     leadership: &watch::Sender<Leadership>,
     leads: &AtomicBool,
-    limit: Duration,
 ) {
+    let (raft, started) = (&prober.raft, *heard.borrow());
     let mut metrics = raft.server_metrics();
     let mut responses = raft.data_metrics();
     // Who leads in which term, whether that is this member, and since when.
     let mut led = ((0, None, false), Instant::now());
     loop {
         let (mut now, others) = look(&metrics.borrow_watched(), applied_term);
+        let limit = 2 * prober.peers.election_timeout();
         let by = (now.term, now.leader, others.vote);
         if led.0 != by {
             led = (by, Instant::now());
@@ -158,12 +160,18 @@ pub async fn watch_leadership(
             responses.borrow_and_update();
             contact(raft, led.1, limit)
         } else if now.leader.is_some() && !others.leads {
-            since_heard(led.1.max(*heard.borrow_and_update()), limit)
+            match *heard.borrow_and_update() {
+                // The leader in the stored vote has not verified this process.
+                heard if heard == started => Contact::Lost,
+                heard => since_heard(led.1.max(heard), limit),
+            }
         } else {
             Contact::Until(None)
         };
         if contact_is == Contact::Lost {
             now.leader = None;
+            // With a hung disk it cannot store its successor's term.
+            now.is_leader &= prober.integrity.disk.hung().is_none();
         }
         leads.store(now.is_leader, Ordering::SeqCst);
         let before = *leadership.borrow();

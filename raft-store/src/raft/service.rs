@@ -7,16 +7,22 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::candidacy::Candidacy;
+use super::divergence::contradicts;
+use super::election::Election;
 use super::failover::Failover;
+use super::hash_check::HashCheck;
 use super::membership::Change;
+use super::prober::Prober;
+use super::query::{Query, json};
 use super::reconfigure::Reconfigure;
+use super::relocation::check_move;
 use super::state_machine::{Applied, StateMachine};
 use super::submit::{Verdict, submit_here};
 use super::transfer::Incoming;
@@ -29,6 +35,7 @@ use crate::peer::{
     Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response,
 };
 use crate::raise::raise;
+use crate::repair::Defect;
 use crate::store::leader_leases::{LeaderLeases, encode_time_to_live};
 use crate::store::read_index::ReadIndex;
 use crate::threads::spawn_blocking;
@@ -63,7 +70,9 @@ pub struct PeerService {
     pub leases: Arc<LeaderLeases>,
     pub reconfigure: Arc<Reconfigure>,
     pub accepted: Accepted,
-    pub candidacy: Arc<Candidacy>,
+    pub election: Arc<Election>,
+    pub prober: Arc<Prober>,
+    pub hash_check: Arc<HashCheck>,
     pub failover: Arc<Failover>,
     pub incoming: Incoming,
     pub disk: Arc<Disk>,
@@ -74,22 +83,27 @@ pub struct PeerService {
 #[async_trait]
 impl Service for PeerService {
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply {
+        let integrity = &self.prober.integrity;
+        if integrity.is_ending() {
+            return Err(Error::Corrupt);
+        }
+        if let Some(query) = Query::parse(from, kind, &body) {
+            return self.query(from, query).await;
+        }
         match kind {
             Kind::Append => self.append(body).await,
             Kind::Vote | Kind::PreVote if self.peers.is_removed(from) => Err(Error::MemberRemoved),
-            Kind::Vote => json(&self.vote(parse(&body)?).await?),
+            Kind::Vote | Kind::PreVote | Kind::TransferLeader if !integrity.may_vote() => {
+                Err(Error::Unhealthy)
+            }
+            Kind::Vote => json(&self.election.vote(parse(&body)?).await?),
             Kind::PreVote => json(&self.pre_vote(parse(&body)?).await?),
             Kind::TransferLeader => {
                 let response = self.raft.handle_transfer_leader(parse(&body)?).await;
                 json(&response.map_err(|_| Error::Stopped)?)
             }
             Kind::Propose => self.propose(body).await,
-            Kind::ReadIndex => {
-                let index = self.reads.index().await?;
-                // A reader waits there until the member knows that this is committed.
-                raise(&self.peers.link(from).asked, index);
-                json(&index)
-            }
+            Kind::ReadIndex => self.read_index(from, &body).await,
             Kind::KeepAlive => json(
                 &self
                     .leases
@@ -104,6 +118,7 @@ impl Service for PeerService {
             }
             Kind::ChangeMembers => {
                 let change: Change = parse(&body)?;
+                check_move(&self.prober, &change).await?;
                 json(&self.reconfigure.change(&self.raft, &change).await?)
             }
             Kind::HashKv => {
@@ -146,14 +161,67 @@ async fn no_space(pause: Duration) -> Reply {
 }
 
 impl PeerService {
+    async fn query(&self, from: u64, query: Query) -> Reply {
+        let integrity = &self.prober.integrity;
+        match query {
+            Query::Report => json(&self.prober.report(from)),
+            Query::Log => json(&integrity.summary(&self.raft)),
+            Query::Hash { index, revision } => {
+                json(&self.hash_check.respond(index, revision).await?)
+            }
+            Query::Stop { cause } => {
+                integrity.end_for_repair(Defect::Wrong, &cause);
+                json(&())
+            }
+            Query::Repair(_) => json(&false),
+        }
+    }
+
+    async fn read_index(&self, from: u64, body: &[u8]) -> Reply {
+        let index = self.reads.index().await?;
+        // A caller in another term has not been verified by this leader. Version 0.3 names no term.
+        if parse::<u64>(body)
+            .is_ok_and(|term| term != self.raft.metrics().borrow_watched().current_term)
+        {
+            return Err(Error::LeaderChanged);
+        }
+        // A reader waits there until the member knows that this is committed.
+        raise(&self.peers.link(from).asked, index);
+        json(&index)
+    }
+
+    /// Ends this member rather than let a leader replace what it has applied. A leader of version 0.3 does not verify that.
+    fn check_history(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Error> {
+        let committed = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics
+                .local_committed
+                .filter(|_| request.vote.leader_id.term >= metrics.current_term)
+        };
+        let mut ids = request
+            .entries
+            .iter()
+            .map(|entry| entry.log_id)
+            .chain(request.leader_commit);
+        let Some(committed) =
+            committed.filter(|committed| ids.any(|id| contradicts(*committed, id)))
+        else {
+            return Ok(());
+        };
+        self.prober.integrity.end(format!("the data has diverged: the leader does not have entry {}, which this member has applied; upgrade the leader, or remove this member and add it again", committed.index));
+        Err(Error::Corrupt)
+    }
+
     async fn append(&self, body: Bytes) -> Reply {
         let request = decode_append(body).map_err(malformed)?;
+        self.check_history(&request)?;
         // One that was deposed is not the leader that is heard of.
         if request.vote >= self.raft.server_metrics().borrow_watched().vote {
             self.heard.send_replace(Instant::now());
         }
         // Entries would pile up in memory. The leader sends them again.
-        if self.disk.is_waiting() {
+        if self.disk.is_waiting() || self.disk.hung().is_some() {
             return no_space(limits::HEARTBEAT).await;
         }
         let response = self.raft.append_entries(request).await;
@@ -162,21 +230,11 @@ impl PeerService {
             .map_err(|_| Error::Stopped)
     }
 
-    async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
-        let response = self.raft.vote(request).await.map_err(stopped)?;
-        if response.vote_granted {
-            self.candidacy.begin();
-        }
-        Ok(response)
-    }
-
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
         if let Some(response) = self.failover.pre_vote(&request).await {
             return Ok(response);
         }
-        let mut response = self.raft.pre_vote(request.clone()).await.map_err(stopped)?;
-        response.vote_granted = response.vote_granted && self.candidacy.support(&request);
-        Ok(response)
+        self.election.pre_vote(&request).await
     }
 
     async fn propose(&self, body: Bytes) -> Reply {
@@ -253,22 +311,12 @@ pub async fn hash_kv(view: Arc<Applied>, revision: i64) -> Result<HashKvResponse
     Ok(hash.map_err(|_| Error::Stopped)??)
 }
 
-fn json(response: &impl Serialize) -> Reply {
-    Ok(serde_json::to_vec(response)
-        .expect("an answer is JSON")
-        .into())
-}
-
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(malformed)
 }
 
 fn malformed(error: impl std::fmt::Display) -> Error {
     Error::Storage(format!("malformed call: {error}"))
-}
-
-fn stopped<E>(_: E) -> Error {
-    Error::Stopped
 }
 
 #[cfg(test)]

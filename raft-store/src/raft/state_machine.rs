@@ -21,7 +21,6 @@ use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
 use crate::disk::{Disk, FOR_STATE, is_disk_full};
 use crate::engine::{Engine, Snapshot};
-use crate::fatal::end_process;
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
 use crate::mvcc::alarm::Alarms;
@@ -29,6 +28,7 @@ use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::auth::AuthRows;
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
+use crate::repair::Repairs;
 use crate::snapshot::{self, Received, Source};
 use crate::store::auth::Tokens;
 use crate::store::lessor::Lessor;
@@ -59,6 +59,8 @@ pub struct Outputs {
     pub tokens: Arc<Tokens>,
     /// Notified of a write that finds it full.
     pub disk: Arc<Disk>,
+    /// Notified of a write that finds the state damaged.
+    pub repairs: Arc<Repairs>,
     /// Term of the newest applied entry.
     pub term: watch::Sender<u64>,
     /// Its index.
@@ -305,7 +307,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // The member stops while it waits for space.
                 Err(error) if is_disk_full(&error) => return Err(io::Error::other(error)),
                 // Some of it may have been written: only the log says what the state should be.
-                Err(error) => end_process("writing the state", &error),
+                Err(error) => self
+                    .outputs
+                    .repairs
+                    .end_process("writing the state", &error),
             }
         }
         responders

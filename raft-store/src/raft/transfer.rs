@@ -15,6 +15,7 @@ use tokio::sync::Mutex;
 use super::snapshot::StateSnapshot;
 use super::state_machine::StateMachine;
 use super::types::{TypeConfig, Vote};
+use super::verifier::{Unverified, Verifier};
 use crate::peer::{Kind, Link, PeerError, Reply};
 use crate::snapshot::{Receiver, SnapshotError, Source};
 use crate::{Error, limits};
@@ -35,10 +36,16 @@ pub struct End {
 /// Sends a state and waits until the member has taken it over.
 pub async fn send(
     link: &Arc<Link>,
+    verifier: &Verifier,
     vote: Vote,
     source: &Arc<Source>,
 ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
     let connection = link.separate_connection().await?;
+    match verifier.verify(link.id, &connection, vote).await {
+        Ok(()) => {}
+        Err(Unverified::Peer(error)) => return Err(error),
+        Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse::new(vote)),
+    }
     let id = Bytes::copy_from_slice(&source.id.to_le_bytes());
     let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, id)?).await?;
     let mut offset: u64 = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;

@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{RestoreError, adopt_members};
 use crate::command::Command;
-use crate::data_dir::{DataDir, Identity};
+use crate::data_dir::{DataDir, Identity, REPAIR};
 use crate::engine::Engine;
-use crate::log::{LogStorage, Offline};
+use crate::log::{LogStorage, Offline, check_head};
 use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::{alarm, range};
 use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
+use crate::repair::moved_aside;
 use crate::{KeyRange, Member, PutRequest, RangeRequest, limits};
 
 /// The row that holds the [`Predecessor`].
@@ -60,6 +61,8 @@ pub struct StoppedMember {
     membership: Membership,
     last: LogId,
     term: u64,
+    /// A start would accept the data.
+    is_whole: bool,
     // After the engine, which is in it.
     data_dir: DataDir,
 }
@@ -71,6 +74,10 @@ impl StoppedMember {
             return Err(no_member());
         }
         let data_dir = DataDir::open_existing(path)?.ok_or_else(no_member)?;
+        if let Some(old) = moved_aside(&data_dir) {
+            let old = old.display();
+            return Err(unexpected(format!("it is incomplete, because its repair is unfinished; use another member, or the old data in {old}")).into());
+        }
         let failed = |source| RestoreError::Io {
             path: path.to_owned(),
             source,
@@ -78,6 +85,7 @@ impl StoppedMember {
         let copy = data_dir.next_state().map_err(failed)?;
         Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?.copy_to(&copy)?;
         let engine = Engine::open(&copy, limits::BLOCK_CACHE_BYTES)?;
+        let has_head = check_head(&data_dir.log()).is_ok();
         let mut log = LogStorage::open_offline(&data_dir.log(), data_dir.identity.member_id)?;
         let (last, membership) = replay(&engine, &mut log).map_err(failed)?;
         Ok(Self {
@@ -85,6 +93,7 @@ impl StoppedMember {
             engine,
             membership,
             last,
+            is_whole: has_head && log.term() > 0 && !path.join(REPAIR).exists(),
             term: log.term().max(last.leader_id.term),
             data_dir,
         })
@@ -204,11 +213,11 @@ impl StoppedMember {
 
 /// Makes a surviving member's data a new cluster of one, with new ids. Everything that is in its log is kept, also
 /// what it does not know to be committed: it may have been acknowledged. Whether there was anything to do; a member
-/// that is alone already is left as it is.
+/// that is alone already is left as it is, unless it has lost part of its log.
 pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
     let stopped = StoppedMember::open(path)?;
     let (own, members) = (stopped.own(), stopped.members());
-    if members == std::slice::from_ref(&own) {
+    if members == std::slice::from_ref(&own) && stopped.is_whole {
         return Ok(false);
     }
     let info = MemberInfo {

@@ -116,9 +116,11 @@ impl Store {
         Err(Error::NoSpace)
     }
 
-    /// Nothing is read from a cluster that is known to be corrupt.
+    /// Nothing is read from a cluster or a member that is known to be corrupt.
     pub(super) fn check_whole(&self) -> Result<(), Error> {
-        match self.inner.view.load().alarms.has(AlarmKind::Corrupt) {
+        match self.inner.view.load().alarms.has(AlarmKind::Corrupt)
+            || self.inner.node.prober.integrity.is_ending()
+        {
             true => Err(Error::Corrupt),
             false => Ok(()),
         }

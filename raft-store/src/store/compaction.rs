@@ -8,13 +8,13 @@ use tokio::sync::watch;
 use super::quota::Quota;
 use crate::disk::{Disk, FOR_STATE, is_disk_full};
 use crate::engine::Snapshot;
-use crate::fatal::end_process;
 use crate::fault;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::mvcc::compact::{self, Cleaned};
 use crate::mvcc::engine::{EngineError, WriteSet};
 use crate::raft::{Applied, load_applied};
+use crate::repair::Repairs;
 
 /// Cleans up behind the floor until the store stops; publishes its progress.
 pub async fn clean(
@@ -23,6 +23,7 @@ pub async fn clean(
     cleaned: watch::Sender<i64>,
     quota: Arc<Quota>,
     disk: Arc<Disk>,
+    repairs: Arc<Repairs>,
     metrics: Metrics,
 ) {
     loop {
@@ -38,7 +39,7 @@ pub async fn clean(
             Ok(Ok(())) => drop(cleaned.send_replace(target)),
             Ok(Err(error)) if disk.is_closed() && is_disk_full(&error) => return,
             // As for every other write of the state. To go on would leave those waiting who asked for it.
-            Ok(Err(error)) => end_process("cleaning up after a compaction", &error),
+            Ok(Err(error)) => repairs.end_process("cleaning up after a compaction", &error),
             Err(error) if error.is_panic() => {
                 tracing::error!(
                     "the cleanup after a compaction panicked; the next compaction resumes it"

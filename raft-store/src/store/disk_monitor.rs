@@ -1,5 +1,6 @@
 //! Measures the disk every second, since the kernel has no event for it filling up. A member with a low disk notifies the others,
 //! and gives leadership away; it blocks writes only if the others have no majority without it.
+//! A leader whose disk is hung gives leadership away, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::command::Command;
 use crate::disk::{Disk, DiskNotice};
 use crate::peer::{Kind, Peers};
 use crate::raft::{
-    Applied, Facts, Membership, Reconfigure, StateMachine, TypeConfig, best_successor,
+    Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor,
 };
 use crate::{Alarm, AlarmKind, Leadership, limits};
 
@@ -28,6 +29,7 @@ pub struct DiskMonitor {
     pub proposals: Arc<Proposals>,
     pub raft: Raft,
     pub peers: Arc<Peers>,
+    pub prober: Arc<Prober>,
     pub reconfigure: Arc<Reconfigure>,
     pub leadership: watch::Receiver<Leadership>,
     /// How long another member may take to lead.
@@ -59,8 +61,16 @@ impl DiskMonitor {
         let mut ticks = interval(limits::DISK_LOOK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut low_disk = None;
+        let mut tried = BTreeSet::new();
         loop {
             ticks.tick().await;
+            if self.disk.hung().is_some() {
+                // Not measured: filling the reserve would hang as well.
+                self.hand_over("does not finish its writes", BTreeSet::new(), &mut tried)
+                    .await;
+                continue;
+            }
+            tried.clear();
             if self.disk.measure() {
                 self.step_back(low_disk.get_or_insert_default()).await;
             } else {
@@ -94,7 +104,8 @@ impl DiskMonitor {
             .disk
             .set_blocks_writes(is_needed(own, &voters, has_space));
         self.notify_peers(notice, low_disk).await;
-        self.hand_over(low, &mut low_disk.tried).await;
+        self.hand_over("is nearly full", low, &mut low_disk.tried)
+            .await;
     }
 
     /// The notice travels with a call that version 0.2 accepts without reading it: an unknown call would end the connection.
@@ -135,19 +146,25 @@ impl DiskMonitor {
     }
 
     /// As leader: lets the best of the others lead that have space, and were not tried in vain.
-    async fn hand_over(&self, mut unfit: BTreeSet<u64>, tried: &mut BTreeSet<u64>) {
+    async fn hand_over(&self, why: &str, mut unfit: BTreeSet<u64>, tried: &mut BTreeSet<u64>) {
         let Ok((membership, facts)) = self.reconfigure.look(&self.raft) else {
             return tried.clear();
         };
         let alarms = self.view.load().alarms.list();
         unfit.extend(alarms.iter().map(|alarm| alarm.member_id));
         unfit.extend(tried.iter());
+        let members = self.prober.health().members.into_iter();
+        unfit.extend(
+            members
+                .filter(|member| member.disk_hung.is_some() || member.is_repairing())
+                .map(|member| member.id),
+        );
         let Some(other) = successor(&membership, facts, &unfit) else {
             // Whoever did not take it may do so later.
             return tried.clear();
         };
         let to = format!("{other:x}");
-        tracing::warn!(to, "the disk is nearly full: transferring leadership");
+        tracing::warn!(to, "the disk {why}: transferring leadership");
         if self.raft.trigger().transfer_leader(other).await.is_err() {
             return;
         }

@@ -128,7 +128,7 @@ impl Store {
             return;
         }
         let moved = leadership.wait_for(|now| now.leader == Some(target));
-        let limit = 2 * self.inner.config.election_timeout;
+        let limit = 2 * node.peers.election_timeout();
         match tokio::time::timeout(limit, moved).await {
             Ok(_) => tracing::info!(to = format_args!("{target:x}"), "transferred leadership"),
             Err(_) => tracing::warn!("leadership transfer timed out"),
@@ -141,7 +141,7 @@ impl Store {
         // hear of it in time: the leader may look for it at a new address by now.
         let own = self.inner.node.peers.me.member;
         if members.iter().any(|member| member.id == own) {
-            let limit = self.inner.config.election_timeout;
+            let limit = self.inner.node.peers.election_timeout();
             let _ = tokio::time::timeout(limit, self.learn_members()).await;
         }
         Ok(members)

@@ -20,70 +20,47 @@ use super::proposals::Proposals;
 use super::quota::Quota;
 use super::read_index::ReadIndex;
 use super::response_budget::ResponseBudget;
+use super::startup::Startup;
 use super::to_leader::ToLeader;
 use super::{Inner, Store, bootstrap, compaction};
-use crate::data_dir::{DataDir, Identity};
-use crate::disk::{Disk, is_disk_full, release_reserve_for_start};
+use crate::data_dir::DataDir;
+use crate::disk::Disk;
 use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
-use crate::log::LogStorage;
+use crate::log::{LogStorage, check_head};
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::engine::EngineError;
 use crate::mvcc::rows::Rows;
-use crate::peer::{LocalMember, PeerNetwork, Tcp};
-use crate::raft::{Applied, ApplyWatches, Node, Outputs, Parts, StateMachine};
+use crate::planted::{Bug, planted};
+use crate::raft::{
+    Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage, load_applied,
+};
+use crate::repair::Repairs;
 use crate::watch::Hub;
-use crate::{Bootstrap, Config, Leadership, Metrics, OpenError, limits};
+use crate::{Config, Leadership, Metrics, OpenError};
 
-/// A member with data waits for space instead of failing: a service manager would start it again and again.
-pub async fn open(config: Config) -> Result<Store, OpenError> {
-    let has_data = DataDir::has_identity(&config.data_dir);
-    let mut attempts = 0;
-    loop {
-        release_reserve_for_start(&config.data_dir);
-        match try_open(config.clone()).await {
-            Err(error) if has_data && is_disk_full(&error) => {
-                if attempts % 60 == 0 {
-                    tracing::error!(%error, "the disk is full: waiting for space to start");
-                }
-                attempts += 1;
-            }
-            opened => return opened,
-        }
-        tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
-    }
-}
-
-async fn try_open(config: Config) -> Result<Store, OpenError> {
+/// Opens log and state, verifies that they belong together, and starts the member.
+pub async fn assemble(startup: &Startup) -> Result<Store, OpenError> {
+    let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
-    let network = config
-        .peer_network
-        .clone()
-        .unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
-    let data_dir = Arc::new(open_data_dir(&config, &network).await?);
     let engine = open_engine(&config, &data_dir).await?;
+    let (applied, _) = load_applied(&*engine).map_err(state)?;
     let mvcc = Mvcc::load(&*engine).map_err(state)?;
-    let shared = Shared::new(&config, &data_dir, &engine, &mvcc, &metrics);
+    let shared = Shared::new(startup, &engine, &mvcc, &metrics);
     let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
     let state_machine =
         StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())
             .map_err(state)?;
-    let parts = parts(
-        &config,
-        &data_dir,
-        network,
-        &shared,
-        followed,
-        state_machine,
-        &metrics,
-    )
-    .await?;
+    let (parts, log) = parts(startup, &shared, followed, &metrics).await?;
+    if !planted(Bug::TrustMissingLog) {
+        log.handle().check_continues(applied)?;
+    }
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
     let (leadership, sole_voter) = (parts.leadership.subscribe(), parts.sole_voter.clone());
-    let node = Node::start(parts).await?;
+    let node = Node::start(parts, Storage { log, state_machine }).await?;
     let (cleaned, mut background) = shared.start_background(floor, &node, &metrics);
-    let is_alone = sole_voter.load(Ordering::SeqCst);
+    let is_alone = sole_voter.load(Ordering::SeqCst) && !startup.repairs.is_pending();
     shared.disk.set_blocks_writes(is_low && is_alone);
     background.push(shared.monitor_disk(&node, leadership.clone(), 2 * config.election_timeout));
     if is_alone {
@@ -112,6 +89,7 @@ async fn try_open(config: Config) -> Result<Store, OpenError> {
         background: Mutex::new(background),
         quota: shared.quota,
         disk: shared.disk,
+        health_metrics: Default::default(),
         metrics,
         config,
         data_dir,
@@ -125,20 +103,12 @@ async fn try_open(config: Config) -> Result<Store, OpenError> {
 
 /// What the member's thread is given.
 async fn parts(
-    config: &Config,
-    data_dir: &DataDir,
-    network: Arc<dyn PeerNetwork>,
+    startup: &Startup,
     shared: &Shared,
     followed: ApplyWatches,
-    state_machine: StateMachine,
     metrics: &Metrics,
-) -> Result<Parts, OpenError> {
-    let identity = data_dir.identity;
-    let me = LocalMember {
-        cluster: identity.cluster_id,
-        member: identity.member_id,
-        incarnation: identity.incarnation,
-    };
+) -> Result<(Parts, LogStorage), OpenError> {
+    let (config, data_dir, me) = (&startup.config, &startup.data_dir, startup.me());
     let (leads, sole_voter) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicBool::new(false)),
@@ -148,18 +118,22 @@ async fn parts(
     log.wait_for_space_on(shared.disk.clone());
     data_dir.sync().map_err(OpenError::Log)?;
     let (reads, waiters) = ReadIndex::new(sole_voter.clone(), leads.clone());
-    Ok(Parts {
+    let parts = Parts {
         me,
-        founders: match identity.joined {
+        founders: match data_dir.identity.joined {
             true => None,
             false => bootstrap::founders(config, me.member, me.incarnation),
         },
-        network,
+        network: startup.network.clone(),
+        options: startup.options.clone(),
         snapshots: data_dir.snapshots(),
-        disk: shared.disk.clone(),
+        integrity: Arc::new(Integrity::new(
+            config,
+            log.handle(),
+            shared.disk.clone(),
+            shared.repairs.clone(),
+        )),
         log_kept: log.purgeable(),
-        log,
-        state_machine,
         proposals: shared.proposals.clone(),
         lessor: shared.lessor.clone(),
         leases: Arc::new(LeaderLeases {
@@ -176,7 +150,8 @@ async fn parts(
         checkpoint_due,
         config: config.clone(),
         metrics: metrics.clone(),
-    })
+    };
+    Ok((parts, log))
 }
 
 /// What apply fills and callers use.
@@ -189,16 +164,12 @@ struct Shared {
     lessor: Arc<Lessor>,
     quota: Arc<Quota>,
     disk: Arc<Disk>,
+    repairs: Arc<Repairs>,
 }
 
 impl Shared {
-    fn new(
-        config: &Config,
-        data_dir: &DataDir,
-        engine: &Arc<Engine>,
-        mvcc: &Mvcc,
-        metrics: &Metrics,
-    ) -> Self {
+    fn new(startup: &Startup, engine: &Arc<Engine>, mvcc: &Mvcc, metrics: &Metrics) -> Self {
+        let (config, data_dir) = (&startup.config, &startup.data_dir);
         let horizon = mvcc.horizon;
         let applied = Applied {
             horizon,
@@ -225,6 +196,7 @@ impl Shared {
             lessor: Arc::new(Lessor::new(&mvcc.leases, metrics.clone())),
             quota: Arc::new(Quota::new(config.quota_backend_bytes)),
             disk: Arc::new(Disk::new(data_dir, config.disk_reserve_bytes)),
+            repairs: startup.repairs.clone(),
         }
     }
 
@@ -243,6 +215,7 @@ impl Shared {
             cleaned,
             self.quota.clone(),
             self.disk.clone(),
+            self.repairs.clone(),
             metrics.clone(),
         ));
         let dispatcher = self.hub.clone();
@@ -268,6 +241,7 @@ impl Shared {
             view: self.view.clone(),
             proposals: self.proposals.clone(),
             raft: node.raft.clone(),
+            prober: node.prober.clone(),
             peers: node.peers.clone(),
             reconfigure: node.reconfigure.clone(),
             leadership,
@@ -286,6 +260,7 @@ impl Shared {
             hub: self.hub.clone(),
             lessor: self.lessor.clone(),
             disk: self.disk.clone(),
+            repairs: self.repairs.clone(),
             term: watch::Sender::new(0),
             index: watch::Sender::new(0),
             removed: watch::Sender::new(BTreeSet::new()),
@@ -319,25 +294,6 @@ async fn await_lead(mut leadership: watch::Receiver<Leadership>) -> Result<(), O
     })
 }
 
-async fn open_data_dir(
-    config: &Config,
-    network: &Arc<dyn PeerNetwork>,
-) -> Result<DataDir, OpenError> {
-    let path = &config.data_dir;
-    let new = if DataDir::has_identity(path) {
-        None
-    } else {
-        Some(bootstrap::identity(config, network).await?)
-    };
-    let joined = matches!(config.bootstrap, Bootstrap::Existing { .. });
-    DataDir::open_as(path, config.expected_cluster_id, move || {
-        let (cluster, member) = new.expect("a directory without an identity was given one");
-        let mut identity = Identity::new(cluster, member);
-        identity.joined = joined;
-        identity
-    })
-}
-
 async fn open_log(
     config: &Config,
     data_dir: &DataDir,
@@ -349,6 +305,9 @@ async fn open_log(
     let (metrics, due, sole) = (metrics.clone(), checkpoint_due.clone(), sole_voter.clone());
     let size = config.log_segment_bytes;
     let opened = crate::threads::spawn_blocking(move || {
+        if !planted(Bug::TrustMissingLog) {
+            check_head(&path)?;
+        }
         LogStorage::open(&path, size, member, metrics, due, sole)
     })
     .await;

@@ -204,15 +204,21 @@ impl Rounds {
 
     async fn index_there(&self, leader: u64, term: u64) -> Result<u64, Error> {
         let link = self.peers.link(leader);
-        let call = link.call(Kind::ReadIndex, Bytes::new(), self.request_timeout);
+        let call = link.call(
+            Kind::ReadIndex,
+            Bytes::from(term.to_string()),
+            self.request_timeout,
+        );
         let response = within_term(&self.leadership, term, call).await;
         let response = response.and_then(Result::ok).ok_or(Error::NoLeader)?;
         serde_json::from_slice(&response).map_err(|_| Error::NoLeader)
     }
 
     async fn index_here(&self, leader: Option<u64>) -> Result<u64, Error> {
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-        match linearizer {
+        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
+        let timeout = self.peers.election_timeout() + 2 * self.peers.round_trip();
+        let linearizer = tokio::time::timeout(timeout, linearizer).await;
+        match linearizer.map_err(|_| Error::NoLeader)? {
             Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Err(Error::NotLeader {

@@ -12,4 +12,5 @@ mod kill;
 mod metrics;
 mod one_member;
 mod quota;
+mod repair;
 mod snapshot;

@@ -1,0 +1,133 @@
+//! The open log for those who verify it, beside Raft, which owns it.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::appender::Appender;
+use super::flusher::{Shared, Waiter};
+use super::record::Record;
+use super::segment::Directory;
+use super::storage::LogReader;
+use crate::OpenError;
+use crate::raft::{LogId, Payload, Vote};
+
+/// What tells an entry from any other. Its id alone does not: a cluster that went back in time uses the same ids again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntryMark {
+    pub id: LogId,
+    /// The random number of the process that proposed it, and its sequence number there; zeros for Raft's own entries. None if
+    /// the entry has been purged.
+    pub origin: Option<(u64, u64)>,
+}
+
+#[derive(Clone)]
+pub struct LogHandle {
+    pub(super) shared: Arc<Shared>,
+    pub(super) directory: Directory,
+}
+
+impl LogHandle {
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.state.lock().vote
+    }
+
+    pub fn purged(&self) -> Option<LogId> {
+        self.shared.state.lock().purged
+    }
+
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.state.lock().last
+    }
+
+    /// An index that the log never falls below again, whatever crashes or is elected.
+    pub fn durable_commit(&self) -> u64 {
+        self.shared.durable_commit.load(Ordering::Relaxed)
+    }
+
+    /// None if the log does not hold the entry, or cannot read it.
+    pub fn mark(&self, index: u64) -> Option<EntryMark> {
+        let entry = LogReader::new(self.clone())
+            .entries(index..=index)
+            .ok()?
+            .pop()?;
+        let origin = match &entry.payload {
+            Payload::Normal(proposal) => (
+                proposal.batch().origin.boot,
+                proposal.batch().origin.sequence,
+            ),
+            Payload::Blank | Payload::Membership(_) => (0, 0),
+        };
+        Some(EntryMark {
+            id: entry.log_id,
+            origin: Some(origin),
+        })
+    }
+
+    /// Waits until all that was appended is durable; false if the log was closed first.
+    pub async fn sync(&self) -> bool {
+        let (done, durable) = oneshot::channel();
+        let committed = Record::Committed(self.shared.state.lock().committed);
+        self.shared
+            .enqueue([committed].into_iter(), Some(Waiter::Other(done)));
+        durable.await.is_ok()
+    }
+
+    /// Fails unless the log, just opened, continues a state that has applied this entry.
+    pub fn check_continues(&self, applied: Option<LogId>) -> Result<(), OpenError> {
+        let state = self.shared.state.lock();
+        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        let first = next(state.purged);
+        let reason = if applied.is_some() && state.vote.is_none() {
+            "its segments are missing"
+        } else if first < next(state.last) && state.position(first).is_none() {
+            "its oldest segment is missing"
+        } else if next(applied) < first {
+            "it does not continue the state, which is missing or older"
+        } else {
+            return Ok(());
+        };
+        Err(OpenError::LogCorrupt {
+            file: self.directory.path().to_owned(),
+            offset: 0,
+            reason: reason.to_owned(),
+        })
+    }
+
+    /// Writes deleted segments back from their open files; whether there were any. Fails if one was cut short. Blocks.
+    pub fn restore_deleted(&self) -> io::Result<bool> {
+        let mut writer = self.shared.writer.lock();
+        let Some(flusher) = writer.as_mut() else {
+            return Ok(false);
+        };
+        let mut restored = false;
+        for segment in &mut flusher.segments {
+            let (number, path) = (segment.number, self.directory.path_of(segment.number));
+            if segment.file.metadata()?.len() < segment.capacity {
+                return Err(io::Error::other(format!(
+                    "{} was cut short",
+                    path.display()
+                )));
+            }
+            if path.try_exists()? {
+                continue;
+            }
+            self.directory.write_back(segment)?;
+            *segment = self.directory.open_segment(number)?;
+            if let Some(active) = flusher
+                .active
+                .as_mut()
+                .filter(|active| active.segment.number == number)
+            {
+                let reopened = self.directory.open_segment(number)?;
+                *active =
+                    Appender::new(&self.directory, reopened, active.end, &mut flusher.blocks)?;
+            }
+            restored = true;
+        }
+        Ok(restored)
+    }
+}

@@ -1,0 +1,56 @@
+//! Tells a caller that its long message is still arriving. On a slow link its ping waits behind that message, and it would take
+//! the silence for a dead member.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::frame::{Frame, Kind};
+use crate::limits;
+
+pub struct ProgressReader<R> {
+    read: R,
+    out: mpsc::Sender<Frame>,
+    /// When the current frame began to arrive, or its progress was last reported.
+    since: Option<Instant>,
+}
+
+impl<R> ProgressReader<R> {
+    pub fn new(read: R, out: mpsc::Sender<Frame>) -> Self {
+        Self {
+            read,
+            out,
+            since: None,
+        }
+    }
+
+    pub fn frame_ended(&mut self) {
+        self.since = None;
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for ProgressReader<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.read).poll_read(context, buffer))?;
+        let now = Instant::now();
+        if now - *self.since.get_or_insert(now) >= limits::PEER_PROGRESS_INTERVAL {
+            self.since = Some(now);
+            // Every version reads this as the response to a ping. If the queue is full, the caller hears enough.
+            let _ = self.out.try_send(Frame {
+                kind: Kind::Reply,
+                number: 0,
+                body: Bytes::new(),
+            });
+        }
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,72 @@
+//! The timers of a member, as they follow from its configuration and a measured round trip (ADR 0097). Pure.
+
+use std::time::Duration;
+
+use crate::{Config, Options, limits};
+
+#[derive(Clone, Copy, Debug)]
+pub struct Timers {
+    pub heartbeat: Duration,
+    election_timeout: Duration,
+    fixed: bool,
+}
+
+impl Timers {
+    pub fn new(config: &Config, options: &Options) -> Self {
+        Self {
+            heartbeat: config.heartbeat,
+            election_timeout: config.election_timeout,
+            fixed: options.fixed_timers,
+        }
+    }
+
+    /// Towards a member at this distance.
+    pub fn election_timeout(self, round_trip: Duration) -> Duration {
+        let needed =
+            limits::ROUND_TRIPS_PER_ELECTION_TIMEOUT * round_trip.min(limits::MAX_ROUND_TRIP);
+        match self.fixed {
+            true => self.election_timeout,
+            false => self.election_timeout.max(needed),
+        }
+    }
+
+    /// How long a connection or a response may take, at any distance.
+    pub fn response_timeout(self) -> Duration {
+        self.election_timeout.max(limits::PEER_RESPONSE_TIMEOUT)
+    }
+
+    /// For how long a candidate counts the responses to its request for votes.
+    pub fn vote_timeout(self) -> Duration {
+        self.response_timeout() + self.heartbeat
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_election_timeout_follows_the_round_trip_unless_it_is_fixed() {
+        for (fixed_timers, round_trip, expected) in [
+            (false, 1, 1000),
+            (false, 130, 1000),
+            (false, 300, 1800),
+            (false, 9000, 3600),
+            (true, 600, 1000),
+        ] {
+            let timers = Timers::new(
+                &Config::new(""),
+                &Options {
+                    fixed_timers,
+                    ..Options::default()
+                },
+            );
+            assert_eq!(
+                timers
+                    .election_timeout(Duration::from_millis(round_trip))
+                    .as_millis(),
+                expected
+            );
+        }
+    }
+}

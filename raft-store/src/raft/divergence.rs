@@ -1,0 +1,189 @@
+//! Whether a follower's log is one that Raft could have produced beside the leader's. Pure.
+
+use super::query::{Condition, Durable, LogSummary};
+use super::types::{LogId, Vote};
+use crate::log::EntryMark;
+use crate::planted::{Bug, planted};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Finding {
+    /// This is certain, even if the leader has been deposed.
+    #[error(
+        "the data went back in time: the log ends at entry {last}, but the member had acknowledged entry {acknowledged}"
+    )]
+    Reverted { last: u64, acknowledged: u64 },
+    /// This holds only if a majority confirms the leader afterwards: a deposed leader lacks committed entries, too.
+    #[error(
+        "the data has diverged: the member holds an entry {index} that is not in the leader's history"
+    )]
+    Diverged { index: u64 },
+}
+
+/// What the leader knew of a follower before it asked for the summary.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Acknowledged {
+    /// To this leader, in its term.
+    pub matched: u64,
+    /// In a response to a probe, under any leader.
+    pub durable: Durable,
+}
+
+/// `vote`, `purged`, `last` and `entry` are the leader's; `entry` is none for what it has purged.
+pub fn compare(
+    vote: Vote,
+    purged: Option<LogId>,
+    last: u64,
+    entry: impl Fn(u64) -> Option<EntryMark>,
+    known: Acknowledged,
+    follower: &LogSummary,
+) -> Option<Finding> {
+    let term = vote.leader_id.term;
+    let their_last = follower.last.map_or(0, |mark| mark.id.index);
+    // A later leader may have truncated what this one has matched.
+    let matched = (follower.term() <= term).then_some(known.matched);
+    let durable =
+        (known.durable.repair_number == follower.repair_number).then_some(known.durable.index);
+    let acknowledged = matched.max(durable).unwrap_or(0);
+    if follower.condition == Condition::Normal
+        && their_last < acknowledged
+        && !planted(Bug::IgnoreReversion)
+    {
+        return Some(Finding::Reverted {
+            last: their_last,
+            acknowledged,
+        });
+    }
+    let differs = |theirs: &EntryMark, must_have: bool| match entry(theirs.id.index) {
+        Some(ours) if ours.id == theirs.id => {
+            theirs.origin.is_some() && theirs.origin != ours.origin
+        }
+        Some(_) => must_have,
+        None => {
+            must_have
+                && (theirs.id.index > last
+                    || purged.is_some_and(|purged| contradicts(theirs.id, purged)))
+        }
+    };
+    let second_leader = follower
+        .vote
+        .is_some_and(|theirs| theirs.committed && follower.term() == term && theirs != vote);
+    let committed = follower.committed.filter(|mark| differs(mark, true));
+    let tail = follower
+        .last
+        .filter(|mark| second_leader || differs(mark, mark.id.leader_id.term == term));
+    let wrong = committed.or(tail).filter(|_| !planted(Bug::KeepDiverged));
+    wrong.map(|mark| Finding::Diverged {
+        index: mark.id.index,
+    })
+}
+
+/// Whether no log can hold both entries: terms never fall along a log.
+pub fn contradicts(committed: LogId, other: LogId) -> bool {
+    let (term, other_term) = (committed.leader_id.term, other.leader_id.term);
+    let impossible = (other.index <= committed.index && other_term > term)
+        || (other.index >= committed.index && other_term < term);
+    impossible && !planted(Bug::KeepDiverged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_id;
+
+    fn mark((term, index, boot): (u64, u64, u64)) -> EntryMark {
+        EntryMark {
+            id: log_id(term, index),
+            origin: Some((boot, index)),
+        }
+    }
+
+    /// The leader of term 4 has entries 5 to 10 of term 2, and 11 to 20 of its own, all proposed by process 7.
+    #[test]
+    fn only_what_raft_cannot_produce_is_a_finding() {
+        let entry = |index| {
+            (5..=20)
+                .contains(&index)
+                .then(|| mark((if index > 10 { 4 } else { 2 }, index, 7)))
+        };
+        let reverted = Some(Finding::Reverted {
+            last: 9,
+            acknowledged: 15,
+        });
+        let diverged = |index| Some(Finding::Diverged { index });
+        for (case, term, committed, last, matched, expected) in [
+            ("equal", 4, (4, 19, 7), (4, 20, 7), 20, None),
+            ("far behind", 1, (1, 2, 7), (1, 3, 7), 0, None),
+            ("an uncommitted tail", 3, (2, 9, 7), (3, 30, 8), 0, None),
+            ("truncated since", 5, (2, 9, 7), (5, 12, 8), 15, None),
+            ("reverted", 2, (2, 8, 7), (2, 9, 7), 15, reverted),
+            ("another term", 2, (2, 12, 7), (2, 12, 7), 0, diverged(12)),
+            (
+                "a later term than what is purged",
+                3,
+                (3, 2, 7),
+                (3, 2, 7),
+                0,
+                diverged(2),
+            ),
+            ("ahead", 2, (2, 25, 7), (2, 25, 7), 0, diverged(25)),
+            (
+                "the same id again",
+                4,
+                (4, 12, 8),
+                (4, 12, 8),
+                0,
+                diverged(12),
+            ),
+            (
+                "more of the leader's term",
+                4,
+                (2, 9, 7),
+                (4, 25, 8),
+                0,
+                diverged(25),
+            ),
+        ] {
+            let follower = LogSummary {
+                vote: Some(Vote::new_committed(term, 1)),
+                committed: Some(mark(committed)),
+                last: Some(mark(last)),
+                ..LogSummary::default()
+            };
+            let known = Acknowledged {
+                matched,
+                ..Acknowledged::default()
+            };
+            assert_eq!(
+                compare(
+                    Vote::new_committed(4, 1),
+                    Some(log_id(2, 4)),
+                    20,
+                    entry,
+                    known,
+                    &follower
+                ),
+                expected,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn terms_never_fall_along_a_log() {
+        for (term, index, expected) in [
+            (2, 9, false),
+            (3, 10, false),
+            (4, 11, false),
+            (4, 10, true),
+            (4, 9, true),
+            (2, 10, true),
+            (2, 11, true),
+        ] {
+            assert_eq!(
+                contradicts(log_id(3, 10), log_id(term, index)),
+                expected,
+                "{term} {index}"
+            );
+        }
+    }
+}

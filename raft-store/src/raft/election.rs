@@ -1,0 +1,239 @@
+//! When a member sends heartbeats, stands for election, and stays with its leader (ADR 0097).
+//!
+//! openraft's timers are fixed at its start. So its clock is off and its lease is long, and these decisions are made here, by the
+//! measured round trips. They concern only progress: who may get a vote is still decided by Raft.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::{Instant as _, WatchReceiver};
+use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+use super::candidacy::Candidacy;
+use super::prober::Prober;
+use super::relocation::{has_spare_voter, is_displaced};
+use super::types::{LogId, TypeConfig, Vote};
+use crate::Error;
+
+type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
+
+/// Round trips from a granted pre-vote to the winner's first heartbeat: the pre-vote, the vote, and the leader's verification.
+const ROUND_TRIPS_TO_WIN: u32 = 3;
+/// For this long after its start, a member leaves the election to one that reports more committed entries. Of members that are
+/// restored from backups together, the newest then leads.
+const DEFERS_TO_NEWER: Duration = Duration::from_secs(5);
+
+pub struct Election {
+    prober: Arc<Prober>,
+    candidacy: Arc<Candidacy>,
+    /// When a leader was last heard; `started` until one was.
+    heard: watch::Receiver<Instant>,
+    started: Instant,
+    times: Mutex<Times>,
+}
+
+#[derive(Clone, Copy)]
+struct Times {
+    vote_changed: Instant,
+    stood: Option<Instant>,
+    supported_other: Instant,
+}
+
+impl Election {
+    pub fn new(
+        prober: Arc<Prober>,
+        candidacy: Arc<Candidacy>,
+        heard: watch::Receiver<Instant>,
+    ) -> Self {
+        let started = *heard.borrow();
+        let times = Mutex::new(Times {
+            vote_changed: started,
+            stood: None,
+            supported_other: started,
+        });
+        Self {
+            prober,
+            candidacy,
+            heard,
+            started,
+            times,
+        }
+    }
+
+    /// Sends heartbeats while this member leads others, and stands for election when it hears no leader. Ends with Raft.
+    pub async fn run(&self) -> Option<()> {
+        let raft = &self.prober.raft;
+        let mut metrics = raft.server_metrics();
+        let mut beats = interval(self.prober.peers.timers.heartbeat);
+        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut vote, mut jitter) = (None, rand::random());
+        loop {
+            let now = metrics.borrow_and_update().clone();
+            if vote.replace(now.vote) != Some(now.vote) {
+                self.times.lock().vote_changed = Instant::now();
+                jitter = rand::random();
+            }
+            let leads = now.state == ServerState::Leader;
+            let has_others = now.membership_config.membership().nodes().count() > 1;
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => changed.ok()?,
+                _ = beats.tick(), if leads && has_others => if !self.is_in_minority() {
+                    raft.trigger().heartbeat().await.ok()?;
+                },
+                () = sleep_until(self.deadline(jitter)), if !leads => {
+                    // Raft's core may be writing a vote, after which the wait begins again.
+                    if self.deadline(jitter) <= Instant::now() && self.stand(now.vote, jitter).await? {
+                        jitter = rand::random();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whether this leader reaches no majority. Its heartbeats would keep those that it does reach from electing another.
+    fn is_in_minority(&self) -> bool {
+        if self.quorum_silence() < 2 * self.prober.peers.election_timeout() {
+            return false;
+        }
+        let (voters, members) = (
+            Vec::from_iter(self.prober.raft.voter_ids()),
+            self.prober.health().members,
+        );
+        let reached = members
+            .iter()
+            .filter(|member| member.responds && voters.contains(&member.id));
+        2 * reached.count() <= voters.len()
+    }
+
+    /// When the leader that this member follows was last heard, and the election timeout towards it.
+    fn leader_contact(&self) -> Option<(Instant, Duration)> {
+        let leader = self
+            .prober
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .current_leader?;
+        let heard = *self.heard.borrow();
+        (heard != self.started).then(|| (heard, self.prober.peers.link(leader).election_timeout()))
+    }
+
+    /// After 0.7 to 1.0 election timeouts without the leader, and again after each 0.2 to 0.5. `jitter` is between 0 and 1.
+    fn deadline(&self, jitter: f64) -> Instant {
+        let (peers, times) = (&self.prober.peers, *self.times.lock());
+        let wait = |timeout: Duration| timeout.mul_f64(0.2 + 0.3 * jitter);
+        let to_win = ROUND_TRIPS_TO_WIN * peers.round_trip();
+        let attempt = times.vote_changed.max(times.stood.unwrap_or(self.started));
+        let earliest =
+            (attempt + wait(peers.election_timeout())).max(times.supported_other) + to_win;
+        match self.leader_contact() {
+            Some((heard, timeout)) => earliest.max(heard + timeout / 2 + wait(timeout)),
+            None => earliest,
+        }
+    }
+
+    /// Starts a pre-vote, unless a leader is heard meanwhile; whether the timeout has passed. None once Raft has stopped.
+    async fn stand(&self, vote: Vote, jitter: f64) -> Option<bool> {
+        let raft = &self.prober.raft;
+        let (current, last) = self.vote_and_last().await.ok()?;
+        if self.deadline(jitter) > Instant::now() {
+            return Some(false);
+        }
+        self.times.lock().stood = Some(Instant::now());
+        let defers = self.started.elapsed() < DEFERS_TO_NEWER
+            && last.map_or(0, |id| id.index) < self.prober.highest_commit();
+        if current.leader_id == vote.leader_id && self.may_stand() && !defers {
+            if current.committed {
+                // A transfer to nobody ends openraft's own lease, during which it starts no pre-vote.
+                let _ = raft
+                    .handle_transfer_leader(TransferLeaderRequest::new(current, 0, None))
+                    .await
+                    .ok()?;
+            }
+            raft.trigger().elect(true).await.ok()?;
+        }
+        Some(true)
+    }
+
+    pub fn may_stand(&self) -> bool {
+        self.prober.integrity.may_vote()
+            && !(is_displaced(&self.prober) && has_spare_voter(&self.prober.raft))
+    }
+
+    /// Whether the leader, which may be this member, was in contact within half an election timeout.
+    fn lease_holds(&self) -> bool {
+        let raft = &self.prober.raft;
+        if raft.server_metrics().borrow_watched().state != ServerState::Leader {
+            return self
+                .leader_contact()
+                .is_some_and(|(heard, timeout)| heard.elapsed() < timeout / 2);
+        }
+        self.quorum_silence()
+            < self.prober.peers.election_timeout() / 2 + self.prober.peers.round_trip()
+    }
+
+    /// As leader: the time since it sent what a majority has acknowledged last.
+    fn quorum_silence(&self) -> Duration {
+        let acked = self
+            .prober
+            .raft
+            .data_metrics()
+            .borrow_watched()
+            .last_quorum_acked;
+        acked.map_or_else(
+            || self.times.lock().vote_changed.elapsed(),
+            |acked| acked.elapsed(),
+        )
+    }
+
+    async fn vote_and_last(&self) -> Result<(Vote, Option<LogId>), Error> {
+        let state = self
+            .prober
+            .raft
+            .with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
+        state.await.map_err(|_| Error::Stopped)
+    }
+
+    pub async fn pre_vote(&self, request: &VoteRequest) -> Result<VoteResponse, Error> {
+        let (vote, last) = self.vote_and_last().await?;
+        let peers = &self.prober.peers;
+        // Of two distant members whose pre-votes cross, one yields. Otherwise they would split the votes.
+        let crosses = self
+            .times
+            .lock()
+            .stood
+            .is_some_and(|stood| stood.elapsed() < peers.round_trip());
+        let yields = !crosses
+            || (request.last_log_id, request.vote.leader_id.voted_for) > (last, peers.me.member);
+        let could_win = request.last_log_id >= last && request.vote >= vote;
+        let granted = could_win && yields && !self.lease_holds() && self.candidacy.support(request);
+        if granted {
+            self.times.lock().supported_other = Instant::now();
+        }
+        Ok(VoteResponse::new(vote, last, granted))
+    }
+
+    pub async fn vote(&self, mut request: VoteRequest) -> Result<VoteResponse, Error> {
+        if !request.leadership_transfer && self.lease_holds() {
+            let (vote, last) = self.vote_and_last().await?;
+            return Ok(VoteResponse::new(vote, last, false));
+        }
+        // With this, openraft disregards its own lease, and nothing else.
+        request.leadership_transfer = true;
+        let response = self
+            .prober
+            .raft
+            .vote(request)
+            .await
+            .map_err(|_| Error::Stopped)?;
+        if response.vote_granted {
+            self.candidacy.begin();
+        }
+        Ok(response)
+    }
+}

@@ -1,0 +1,228 @@
+//! Every member probes every other once a second. That measures round trips, gives each member the health of all, and lets it
+//! remember how much of the log the others have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::integrity::Integrity;
+use super::query::{Durable, Query, Report};
+use super::state_machine::StateMachine;
+use super::types::{LogId, TypeConfig};
+use crate::peer::{Lane, PeerError, Peers};
+use crate::{Health, MemberHealth, limits};
+
+type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+pub struct Prober {
+    pub raft: Raft,
+    pub peers: Arc<Peers>,
+    pub integrity: Arc<Integrity>,
+    members: Mutex<BTreeMap<u64, Probed>>,
+}
+
+#[derive(Default)]
+struct Probed {
+    responds: bool,
+    /// Empty for a member of version 0.3.
+    report: Report,
+    /// The most that it has reported.
+    durable: Durable,
+    /// A committed index that it has not applied, and since when that is known.
+    lacks: Option<(u64, Instant)>,
+    lag_entries: u64,
+}
+
+impl Probed {
+    /// `committed` is the cluster's commit index from before the probe.
+    fn update(&mut self, report: Report, committed: u64) {
+        if report.durable.repair_number != self.durable.repair_number
+            || report.durable.index > self.durable.index
+        {
+            self.durable = report.durable;
+        }
+        self.lag_entries = committed.saturating_sub(report.applied);
+        let still = self.lacks.filter(|(index, _)| report.applied < *index);
+        self.lacks = (self.lag_entries > 0).then(|| still.unwrap_or((committed, Instant::now())));
+        self.report = report;
+    }
+}
+
+impl Prober {
+    pub fn new(raft: Raft, peers: Arc<Peers>, integrity: Arc<Integrity>) -> Self {
+        Self {
+            raft,
+            peers,
+            integrity,
+            members: Mutex::default(),
+        }
+    }
+
+    /// Never returns.
+    pub async fn run(&self) {
+        let mut ticks = interval(limits::PROBE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut probes, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            tokio::select! {
+                Some(id) = probes.next() => drop(asked.remove(&id)),
+                _ = ticks.tick() => {
+                    let ids = self.member_ids();
+                    self.members.lock().retain(|id, _| ids.contains(id));
+                    let due = ids.into_iter().filter(|id| asked.insert(*id));
+                    probes.extend(due.map(|id| self.probe(id)));
+                }
+            }
+        }
+    }
+
+    fn member_ids(&self) -> Vec<u64> {
+        self.peers.roster().incarnations.into_keys().collect()
+    }
+
+    async fn probe(&self, id: u64) -> u64 {
+        let (own, leader) = (
+            self.report(id),
+            self.raft.server_metrics().borrow_watched().current_leader,
+        );
+        let at_leader =
+            leader.and_then(|leader| Some(self.members.lock().get(&leader)?.report.committed));
+        let committed = own.committed.max(at_leader.unwrap_or(0));
+        let response = match id == self.peers.me.member {
+            true => Ok(Some(own)),
+            false => self.ask(id).await,
+        };
+        let mut members = self.members.lock();
+        let member = members.entry(id).or_default();
+        match response {
+            Ok(Some(report)) => {
+                member.responds = true;
+                member.update(report, committed);
+            }
+            Ok(None) => {
+                *member = Probed {
+                    responds: true,
+                    ..Probed::default()
+                }
+            }
+            Err(_) => member.responds = false,
+        }
+        id
+    }
+
+    async fn ask(&self, id: u64) -> Result<Option<Report>, PeerError> {
+        let link = self.peers.link(id);
+        // The connection for entries is kept open as well, so that a new leader need not wait for it.
+        let (connection, _) = tokio::join!(
+            link.connection(Lane::Control),
+            link.connection(Lane::Entries)
+        );
+        let (connection, sent) = (connection?, Instant::now());
+        let report = Query::Report
+            .ask(&connection, link.timers.response_timeout())
+            .await?;
+        link.note_probe(sent.elapsed());
+        Ok(report)
+    }
+
+    /// This member's response to a probe.
+    pub fn report(&self, caller: u64) -> Report {
+        let (own, metrics) = (&self.integrity, self.raft.metrics());
+        let metrics = metrics.borrow_watched();
+        let members = &metrics.committed_membership_config;
+        let urls = members
+            .membership()
+            .get_node(&caller)
+            .map(|info| info.peer_urls.clone());
+        Report {
+            process: own.process,
+            peer_urls: own.peer_urls.clone(),
+            committed: metrics.local_committed.map_or(0, |id| id.index),
+            applied: metrics.last_applied.map_or(0, |id| id.index),
+            durable: Durable {
+                repair_number: own.repairs.number(),
+                index: own.log.durable_commit(),
+            },
+            disk_hung: own.disk.hung(),
+            hash_mismatch: own.hash_mismatch.load(Ordering::Relaxed),
+            repairs: own.repairs.list(),
+            caller_urls: members.log_id().zip(urls),
+        }
+    }
+
+    /// The most that a member has reported as durable.
+    pub fn durable(&self, id: u64) -> Durable {
+        self.members
+            .lock()
+            .get(&id)
+            .map(|member| member.durable)
+            .unwrap_or_default()
+    }
+
+    /// The highest commit index among the members that respond.
+    pub fn highest_commit(&self) -> u64 {
+        let members = self.members.lock();
+        members
+            .values()
+            .filter(|member| member.responds)
+            .map(|member| member.report.committed)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// This member's peer URLs in the newest membership that it holds or has heard of.
+    pub fn registered_urls(&self) -> Option<Vec<String>> {
+        let own = self
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        let urls = own
+            .membership()
+            .get_node(&self.peers.me.member)
+            .map(|info| info.peer_urls.clone());
+        let own: Option<(LogId, _)> = own.log_id().zip(urls);
+        let members = self.members.lock();
+        let heard = members
+            .values()
+            .filter_map(|member| member.report.caller_urls.clone());
+        let (_, mut urls) = heard.chain(own).max()?;
+        urls.sort();
+        Some(urls)
+    }
+
+    pub fn health(&self) -> Health {
+        let me = self.peers.me.member;
+        let (own, unknown) = (self.report(me), Probed::default());
+        let health = |id| {
+            let round_trip = self.peers.link(id).round_trip();
+            let members = self.members.lock();
+            let member = members.get(&id).unwrap_or(&unknown);
+            let report = if id == me { &own } else { &member.report };
+            MemberHealth {
+                id,
+                responds: id == me || member.responds,
+                round_trip,
+                lag_entries: member.lag_entries,
+                lag: member
+                    .lacks
+                    .map_or(Duration::ZERO, |(_, since)| since.elapsed()),
+                disk_hung: report.disk_hung,
+                hash_mismatch: report.hash_mismatch,
+                repairs: report.repairs.clone(),
+            }
+        };
+        Health {
+            members: self.member_ids().into_iter().map(health).collect(),
+            election_timeout: self.peers.election_timeout(),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! What members ask each other about their health and their data.
+//!
+//! A query is the body of a `Members` call. Version 0.3 ignores that body and lists its members, which shows its version; an
+//! unknown kind of call would end the connection.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::types::{LogId, Vote};
+use crate::Repair;
+use crate::log::EntryMark;
+use crate::peer::{Connection, Kind, PeerError, Reply};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Query {
+    /// For a [`Report`].
+    Report,
+    /// For a [`LogSummary`].
+    Log,
+    /// For the hash at `revision`, which the caller had when it had applied entry `index`.
+    Hash {
+        index: u64,
+        revision: i64,
+    },
+    /// The leader has found the member's data wrong.
+    Stop {
+        cause: String,
+    },
+    Repair(RepairOrder),
+}
+
+/// A leader lets a waiting member begin its repair. A majority without that member has just confirmed the leader.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct RepairOrder {
+    pub vote: Vote,
+    /// The leader's last entry. Nothing that the member acknowledged, and that still counts, comes after it.
+    pub goal: Option<LogId>,
+}
+
+/// The response to a probe. It needs neither the disk nor Raft's core.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// Chosen at random by each start.
+    pub process: u64,
+    /// As that process is configured.
+    pub peer_urls: Vec<String>,
+    pub committed: u64,
+    pub applied: u64,
+    pub durable: Durable,
+    pub disk_hung: Option<Duration>,
+    pub hash_mismatch: bool,
+    pub repairs: Vec<Repair>,
+    /// The entry of the committed membership, and the caller's peer URLs in it.
+    pub caller_urls: Option<(LogId, Vec<String>)>,
+}
+
+/// An index that a member's log cannot fall below, until its next repair.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Durable {
+    pub repair_number: u64,
+    pub index: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    #[default]
+    Normal,
+    AwaitsRepair,
+    Repairing,
+}
+
+/// What a leader verifies before it sends anything to a process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct LogSummary {
+    pub condition: Condition,
+    pub vote: Option<Vote>,
+    pub committed: Option<EntryMark>,
+    pub last: Option<EntryMark>,
+    pub repair_number: u64,
+    /// The member changes its address by itself.
+    pub may_move: bool,
+}
+
+impl LogSummary {
+    pub fn term(&self) -> u64 {
+        self.vote.map_or(0, |vote| vote.leader_id.term)
+    }
+}
+
+impl Query {
+    /// None if the call is no query, or does not come from a member.
+    pub fn parse(from: u64, kind: Kind, body: &[u8]) -> Option<Self> {
+        (from != 0 && kind == Kind::Members).then(|| serde_json::from_slice(body).ok())?
+    }
+
+    /// None if the member is too old to understand it.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        connection: &Connection,
+        timeout: Duration,
+    ) -> Result<Option<T>, PeerError> {
+        let call = connection.start(Kind::Members, json(self).map_err(PeerError::Failed)?)?;
+        let response = tokio::time::timeout(timeout, call)
+            .await
+            .map_err(|_| PeerError::Timeout)??;
+        Ok(serde_json::from_slice(&response).ok())
+    }
+}
+
+pub fn json(message: &impl Serialize) -> Reply {
+    Ok(serde_json::to_vec(message)
+        .expect("a message is JSON")
+        .into())
+}

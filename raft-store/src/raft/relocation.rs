@@ -1,0 +1,172 @@
+//! One member is one process: the one at the member's registered address (ADR 0096).
+//!
+//! Votes and entries are only ever sent to that address. A process elsewhere is a copy, or the member after a move. It does not
+//! stand for election, and gets the address changed only if nothing responds at the old one.
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use super::membership::Change;
+use super::prober::Prober;
+use super::query::{Query, Report};
+use super::state_machine::StateMachine;
+use super::types::{StoredMembership, TypeConfig};
+use crate::peer::{Kind, PeerError};
+use crate::planted::{Bug, planted};
+use crate::{Error, Leadership, limits};
+
+type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// Whether voters can form a majority without one of them. If they cannot, neither can two copies form two majorities.
+pub fn has_spare_voter(raft: &Raft) -> bool {
+    raft.voter_ids().count() > 2
+}
+
+/// Whether the others have yet to commit this member's new address. They do so without it, because its former process may still
+/// be voting where the leader cannot see it.
+pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
+    let metrics = raft.server_metrics().borrow_watched().clone();
+    let urls = |members: &StoredMembership| {
+        members
+            .membership()
+            .get_node(&member)
+            .map(|info| info.peer_urls.clone())
+    };
+    let committed = urls(&metrics.committed_membership_config);
+    has_spare_voter(raft) && committed.is_some() && committed != urls(&metrics.membership_config)
+}
+
+/// Whether this process is not at the member's registered address.
+pub fn is_displaced(prober: &Prober) -> bool {
+    let own = &prober.integrity;
+    own.may_move
+        && prober
+            .registered_urls()
+            .is_some_and(|urls| urls != own.peer_urls)
+}
+
+/// The report of the process at a member's registered address, if one responds there.
+async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
+    if planted(Bug::AdmitClone) {
+        return None;
+    }
+    let link = prober.peers.link(member);
+    let connection = link.separate_connection().await.ok()?;
+    let report = Query::Report
+        .ask(&connection, link.timers.response_timeout())
+        .await;
+    report.ok().map(Option::unwrap_or_default)
+}
+
+/// Rejects a member's own change of address while another process responds at the old one.
+pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
+    let Change::Publish {
+        id,
+        peer_urls: Some(new),
+        ..
+    } = change
+    else {
+        return Ok(());
+    };
+    let members = prober
+        .raft
+        .server_metrics()
+        .borrow_watched()
+        .membership_config
+        .clone();
+    if members
+        .membership()
+        .get_node(id)
+        .is_none_or(|info| info.peer_urls == *new)
+    {
+        return Ok(());
+    }
+    // Twice, so that one broken connection does not decide.
+    for _ in 0..2 {
+        if occupant(prober, *id)
+            .await
+            .is_some_and(|report| report.peer_urls != *new)
+        {
+            tracing::warn!(
+                member = format_args!("{id:x}"),
+                copy = new.join(","),
+                "rejected a copy of a member that still responds"
+            );
+            return Err(Error::MemberExists);
+        }
+    }
+    if !has_spare_voter(&prober.raft) && !prober.integrity.repairs.is_pending() {
+        // The change cannot be committed without that member.
+        prober.peers.link(*id).redirect(new);
+    }
+    Ok(())
+}
+
+/// While no leader calls this process, finds out whether it is a copy, which ends, or has moved. Never returns.
+pub async fn keep_address(
+    prober: &Prober,
+    publish: &Change,
+    leadership: watch::Receiver<Leadership>,
+) {
+    let own = &prober.integrity;
+    loop {
+        let is_cut_off =
+            leadership.borrow().leader.is_none() && prober.peers.roster().incarnations.len() > 1;
+        if is_cut_off && !own.repairs.is_pending() && is_copy(prober, publish).await {
+            let urls = prober.registered_urls().unwrap_or_default().join(",");
+            own.end(format!(
+                "this data directory is a copy of member {:x}, which still responds at {urls}. If the member is to move here, stop it there first",
+                prober.peers.me.member
+            ));
+        }
+        tokio::time::sleep(limits::PROBE_INTERVAL).await;
+    }
+}
+
+async fn is_copy(prober: &Prober, publish: &Change) -> bool {
+    let (peers, me) = (&prober.peers, prober.peers.me.member);
+    if let Some(urls) = prober.registered_urls() {
+        peers.link(me).redirect(&urls);
+    }
+    if occupant(prober, me)
+        .await
+        .is_some_and(|report| report.process != prober.integrity.process)
+    {
+        return true;
+    }
+    if !is_displaced(prober) {
+        return false;
+    }
+    // Whichever of them leads carries out the change.
+    let body = serde_json::to_vec(publish).expect("a change is JSON");
+    let others = peers
+        .roster()
+        .incarnations
+        .into_keys()
+        .filter(|id| *id != me);
+    let mut asked: FuturesUnordered<_> = others
+        .map(|id| {
+            let (link, body) = (peers.link(id), body.clone());
+            async move {
+                link.call(
+                    Kind::ChangeMembers,
+                    body.into(),
+                    4 * link.timers.response_timeout(),
+                )
+                .await
+            }
+        })
+        .collect();
+    while let Some(response) = asked.next().await {
+        match response {
+            Ok(_) => return false,
+            Err(PeerError::Failed(Error::MemberExists)) => return true,
+            Err(error) => {
+                tracing::debug!(%error, "a peer did not accept this member's new peer URLs")
+            }
+        }
+    }
+    false
+}

@@ -1,0 +1,137 @@
+//! The health of the members in the store's public API, and as metrics.
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::{Health, MemberHealth, Store, limits};
+
+impl Store {
+    /// All members as this one sees them. It asks nobody, and works without a leader.
+    pub fn health(&self) -> Health {
+        self.inner.node.prober.health()
+    }
+
+    /// Waits for the first comparison of hashes (see [`crate::Options`]), but no longer than [`limits::HASH_CHECK_AT_START`]. If the
+    /// member has to end, this never returns and [`Store::ended`] does.
+    pub async fn verified(&self) {
+        let integrity = &self.inner.node.prober.integrity;
+        let mut verified = integrity.verified.subscribe();
+        let _ = tokio::time::timeout(
+            limits::HASH_CHECK_AT_START,
+            verified.wait_for(|verified| *verified),
+        )
+        .await;
+        if integrity.is_ending() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Whether the member has ended because its data is wrong. Opening it again repairs it.
+    pub fn needs_repair(&self) -> bool {
+        self.inner.node.prober.integrity.repairs.is_pending()
+    }
+
+    /// Adds [`Store::metrics`] and those of [`Store::health`] to a registry. Each call of [`Store::metrics`] updates both.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics().register(registry);
+        let (own, registry) = (
+            &self.inner.health_metrics,
+            registry.sub_registry_with_prefix("xebec_store"),
+        );
+        registry.register(
+            "election_timeout_seconds",
+            "Election timeout in effect",
+            own.election_timeout.clone(),
+        );
+        for ((name, help, _), family) in GAUGES.iter().zip(&own.members) {
+            registry.register(*name, *help, family.clone());
+        }
+    }
+}
+
+/// Name, help and value.
+type MemberGauge = (&'static str, &'static str, fn(&MemberHealth) -> f64);
+
+const GAUGES: [MemberGauge; 8] = [
+    (
+        "member_responds",
+        "Whether the member responded to the last probe",
+        |member| member.responds.into(),
+    ),
+    (
+        "member_round_trip_seconds",
+        "Round trip to the member",
+        |member| member.round_trip.unwrap_or_default().as_secs_f64(),
+    ),
+    (
+        "member_lag_entries",
+        "Committed entries that the member has not applied",
+        |member| member.lag_entries as f64,
+    ),
+    (
+        "member_lag_seconds",
+        "Time for which the member has lacked a committed entry",
+        |member| member.lag.as_secs_f64(),
+    ),
+    (
+        "member_disk_hung_seconds",
+        "Age of the member's unfinished sync, if its disk is hung",
+        |member| member.disk_hung.unwrap_or_default().as_secs_f64(),
+    ),
+    (
+        "member_hash_mismatch",
+        "Whether the member's hash differs and no majority decides",
+        |member| member.hash_mismatch.into(),
+    ),
+    (
+        "member_repairing",
+        "Whether the member waits for a repair or is being repaired",
+        |member| member.is_repairing().into(),
+    ),
+    (
+        "member_last_repair_timestamp_seconds",
+        "Start of the member's last repair, or 0",
+        |member| {
+            member
+                .repairs
+                .last()
+                .map_or(0.0, |repair| repair.started_unix_seconds as f64)
+        },
+    ),
+];
+
+type FloatGauge = Gauge<f64, AtomicU64>;
+type Labels = [(&'static str, String); 1];
+
+#[derive(Default)]
+pub struct HealthMetrics {
+    election_timeout: FloatGauge,
+    members: [Family<Labels, FloatGauge>; GAUGES.len()],
+    /// The members that have series.
+    ids: parking_lot::Mutex<Vec<u64>>,
+}
+
+impl HealthMetrics {
+    pub fn set(&self, health: &Health) {
+        self.election_timeout
+            .set(health.election_timeout.as_secs_f64());
+        let mut ids = self.ids.lock();
+        let before = std::mem::replace(
+            &mut *ids,
+            health.members.iter().map(|member| member.id).collect(),
+        );
+        for ((.., value), family) in GAUGES.iter().zip(&self.members) {
+            if before != *ids {
+                family.clear();
+            }
+            for member in &health.members {
+                family
+                    .get_or_create(&[("member", format!("{:x}", member.id))])
+                    .set(value(member));
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Lost files and new addresses, with real threads and sockets. The simulation has the many orders of such faults.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_store::{Config, OpenError, StoppedMember, Store, force_new_cluster};
+
+use crate::harness::*;
+
+fn segments(data_dir: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(data_dir.join("log"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    files
+        .filter(|file| file.extension().is_some_and(|extension| extension == "log"))
+        .collect()
+}
+
+fn delete_segments(data_dir: &Path) {
+    segments(data_dir)
+        .iter()
+        .try_for_each(fs::remove_file)
+        .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() {
+    let losses: [fn(&Path); 3] = [
+        delete_segments,
+        |data| fs::remove_dir_all(data.join("log")).unwrap(),
+        |data| drop(File::create(&segments(data)[0]).unwrap()),
+    ];
+    for lose in losses {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::new(dir.path());
+        let store = open(&config).await;
+        put(&store, "a", "flushed").await;
+        store.shutdown().await;
+        drop(store);
+        lose(dir.path());
+        for _ in 0..2 {
+            let error = Store::open(config.clone()).await.unwrap_err();
+            assert!(
+                matches!(error, OpenError::LogCorrupt { .. })
+                    && error.to_string().contains("--force-new-cluster"),
+                "{error}"
+            );
+        }
+        assert!(force_new_cluster(dir.path()).unwrap());
+        let store = open(&config).await;
+        assert_eq!(get(&store, "a").await.unwrap().0, "flushed");
+        store.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_is_deleted_while_it_is_open_is_written_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new(dir.path());
+    let store = open(&config).await;
+    delete_segments(dir.path());
+    put(&store, "a", "meanwhile").await;
+    within(async {
+        while store.health().members[0].repairs.is_empty() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+    put(&store, "b", "afterwards").await;
+    store.shutdown().await;
+    drop(store);
+    // The log alone must hold both.
+    fs::remove_dir_all(dir.path().join("state")).unwrap();
+    let store = open(&config).await;
+    assert!(get(&store, "a").await.is_some() && get(&store, "b").await.is_some());
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repaired_member_votes_again_and_keeps_its_old_data() {
+    let mut cluster = Cluster::found(3).await;
+    put(cluster.member(0), "a", "kept").await;
+    cluster.shutdown(0).await;
+    delete_segments(&cluster.configs[0].data_dir);
+    cluster.start(0).await;
+    let health = cluster.member(0).health();
+    let repair = health
+        .members
+        .iter()
+        .flat_map(|member| &member.repairs)
+        .next()
+        .unwrap();
+    assert!(repair.finished_unix_seconds.is_some());
+    let old = StoppedMember::open(repair.old_data.as_ref().unwrap()).unwrap();
+    assert_eq!(old.get(b"a").unwrap().unwrap(), "kept");
+    let leader = cluster.leader(None).await;
+    cluster.abort(leader.max(1)).await;
+    put(cluster.member(0), "b", "with its vote").await;
+    cluster.check_equal().await;
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_comes_back_at_a_new_address() {
+    let mut cluster = Cluster::found_with(2, |config| config.peer_urls_may_change = true).await;
+    put(cluster.member(0), "a", "before").await;
+    for at in [0, 1] {
+        cluster.shutdown(at).await;
+        let (config, urls) = (&mut cluster.configs[at], vec![free_url()]);
+        (config.peer_urls, config.listen_peer_urls) = (urls.clone(), urls);
+        cluster.start(at).await;
+        within(cluster.member(at).ready()).await.unwrap();
+        put(cluster.member(at), "a", "after").await;
+    }
+    cluster.close().await;
+}
