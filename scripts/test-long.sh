@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(install node-simulation containerd upgrade import load cargo-install vm chaos)
+all=(simulation install node-simulation containerd upgrade import load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -15,6 +15,7 @@ run_chaos() { # run_chaos PART FLAG...
 
 run_part() {
     case $1 in
+    simulation) SIM_MINUTES=${SIM_MINUTES:-60} scripts/test.sh --profile simulation --no-capture ;;
     containerd)
         local version programs status=0
         scripts/setup-tests.sh || return

@@ -5,15 +5,18 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::network::{MILLI, Quality};
+use super::scenarios::LASTING;
 use super::world::{World, name, url};
 
 /// Most members of a simulated cluster.
 const MOST_MEMBERS: usize = 5;
+/// One of so many faults is one of those that last.
+const LASTING_RATIO: u32 = 5;
 
 impl World {
-    /// Runs for so many milliseconds, with faults.
+    /// Runs for so many milliseconds, with faults. The time of lasting faults is not counted.
     pub fn run(&mut self, millis: u64) {
-        let end = self.net.now() + millis * MILLI;
+        let mut end = self.net.now() + millis * MILLI;
         let mut next = self.net.now() + 2_000 * MILLI;
         let mut better = u64::MAX;
         while self.net.now() < end {
@@ -27,11 +30,25 @@ impl World {
                 self.net.lock().quality = Quality::GOOD;
             }
             if now >= next {
+                if self.random.random_ratio(1, LASTING_RATIO) {
+                    self.lasting_fault();
+                    end += self.net.now() - now;
+                }
+                let now = self.net.now();
                 next = now + self.random.random_range(200..4_000) * MILLI;
                 if self.fault() {
                     better = now + self.random.random_range(300..7_000) * MILLI;
                 }
             }
+        }
+    }
+
+    fn lasting_fault(&mut self) {
+        self.hold_faults();
+        let (name, play) = *LASTING.choose(&mut self.random).expect("it is not empty");
+        if self.calm().len() >= 3 {
+            self.trace(&format!("lasting fault: {name}"));
+            play(self);
         }
     }
 
@@ -51,6 +68,7 @@ impl World {
             86..91 => self.compact(),
             91..95 => self.add_member(),
             95..98 => self.remove_member(),
+            _ if self.may_move => self.hold_faults(),
             _ => self.move_member(at),
         }
         false
@@ -82,7 +100,7 @@ impl World {
         }
     }
 
-    fn stop(&mut self, at: usize) {
+    pub fn stop(&mut self, at: usize) {
         let back = self.back_in(8_000);
         let host = &mut self.hosts[at];
         let Some(store) = host.store() else {
@@ -220,7 +238,12 @@ impl World {
         let Some((at, members)) = self.known_members() else {
             return;
         };
-        if members.len() <= 3 {
+        // A repair needs a majority of the others.
+        let is_repairing = self
+            .hosts
+            .iter()
+            .any(|host| host.tampered && !host.retired && host.store().is_none());
+        if members.len() <= 3 || is_repairing {
             return;
         }
         let Some(member) = members.choose(&mut self.random) else {

@@ -82,7 +82,7 @@ pub struct Watched {
     pub attached: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct History {
     pub ops: Vec<Op>,
     pub log: BTreeMap<i64, Vec<Change>>,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_store::{Config, OpenError, Store, fault};
+use raft_store::{Config, OpenError, Options, Store, fault};
 use tokio::runtime::Runtime;
 
 use super::history::Shared;
@@ -23,6 +23,8 @@ pub enum HostState {
     Over(String),
     /// It was stopped, as by a service manager.
     Stopped,
+    /// It has ended, so that its next start repairs it.
+    NeedsRepair(String),
 }
 
 pub type Slot = Arc<Mutex<HostState>>;
@@ -42,6 +44,12 @@ pub struct Host {
     pub stands_until: u64,
     /// How much longer its disk takes.
     pub slowness: u32,
+    pub disk_hung: bool,
+    pub disk_full: bool,
+    /// Its data was tampered with. A repair of any other host is a violation.
+    pub tampered: bool,
+    /// As a master does, it serves only once a leader has accepted it and the hashes are compared.
+    pub awaits_leader: bool,
     /// It is out of the game permanently.
     pub retired: bool,
     /// When it is to be started again.
@@ -63,6 +71,10 @@ impl Host {
             idle_until: Cell::new(0),
             stands_until: 0,
             slowness: 1,
+            disk_hung: false,
+            disk_full: false,
+            tampered: false,
+            awaits_leader: false,
             retired: false,
             starts_at: 0,
             busy: false,
@@ -90,6 +102,7 @@ impl Host {
         self.busy = false;
         runtime.spawn(live(
             self.config.clone(),
+            self.awaits_leader,
             self.slot.clone(),
             history.clone(),
         ));
@@ -123,6 +136,8 @@ impl Host {
             return;
         }
         fault::slow_disk(self.slowness);
+        fault::hang_disk(self.disk_hung);
+        fault::fill_disk(self.disk_full);
         // A host that stood still, or had nothing to do, finds that time has passed.
         let now = self.now.max(self.target - self.rate);
         self.idle_until
@@ -165,11 +180,13 @@ impl Host {
     }
 }
 
-async fn live(config: Config, slot: Slot, history: Shared) {
+async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) {
     let set = |life| *slot.lock().expect("nobody panicked with it") = life;
     let mut attempts = 0;
+    let mut options = Options::default();
+    options.hash_check_interval = Some(Duration::from_secs(10));
     let store = loop {
-        match Store::open(config.clone()).await {
+        match Store::open_with(config.clone(), options.clone()).await {
             Ok(store) => break store,
             // Those that would tell may be out of reach.
             Err(OpenError::NoCluster { .. } | OpenError::NotAdded { .. }) if attempts < 20 => {
@@ -181,15 +198,75 @@ async fn live(config: Config, slot: Slot, history: Shared) {
                 | OpenError::NotAdded { .. }
                 | OpenError::Removed { .. }),
             ) => return set(HostState::Over(error.to_string())),
+            Err(OpenError::Raft(why)) if why.contains("permanently removed") => {
+                return set(HostState::Over(why));
+            }
             Err(error) => {
                 history.violation(format!("{} does not open: {error}", config.name));
                 return set(HostState::Over(error.to_string()));
             }
         }
     };
-    set(HostState::Serving(store.clone()));
-    let why = store.ended().await;
-    set(HostState::Over(why));
+    let serve = async {
+        if awaits_leader {
+            while store.read_index().await.is_err() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            store.verified().await;
+        }
+        set(HostState::Serving(store.clone()));
+        std::future::pending().await
+    };
+    let why = tokio::select! { why = store.ended() => why, never = serve => never };
+    set(if store.needs_repair() {
+        HostState::NeedsRepair(why)
+    } else {
+        HostState::Over(why)
+    });
+}
+
+/// A data directory as a snapshot of its virtual disk holds it.
+pub struct Backup(Files);
+
+impl Backup {
+    pub fn of(data: &Path) -> Self {
+        let states = SavedDatabases::of(data)
+            .0
+            .into_iter()
+            .flat_map(|(_, files)| files);
+        let others = [data.to_owned(), data.join("log"), data.join("lost+found")]
+            .into_iter()
+            .flat_map(|dir| files_in(&dir));
+        let others =
+            others.map(|path| (path.clone(), std::fs::read(path).expect("it can be read")));
+        let relative = |(path, bytes): (PathBuf, _)| {
+            (
+                path.strip_prefix(data).expect("it is below").to_owned(),
+                bytes,
+            )
+        };
+        Self(states.chain(others).map(relative).collect())
+    }
+
+    pub fn restore(&self, data: &Path) {
+        let _ = std::fs::remove_dir_all(data);
+        for (path, bytes) in &self.0 {
+            let path = data.join(path);
+            std::fs::create_dir_all(path.parent().expect("it is below")).expect("it can be made");
+            std::fs::write(path, bytes).expect("it can be written");
+        }
+    }
+}
+
+/// Sorted by name.
+pub fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_file())
+        .collect();
+    files.sort();
+    files
 }
 
 type Files = Vec<(PathBuf, Vec<u8>)>;

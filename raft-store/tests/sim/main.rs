@@ -3,19 +3,24 @@
 //! Each seed runs in a process of its own, so that it finds the same world each time. See docs/adr/0013 for what
 //! replays exactly. `SIM_SEEDS=FROM..TO` runs others than the usual ones, `SIM_SECONDS` longer, `SIM_SEED=N` one
 //! seed here, saying what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios`
-//! to run in place of random faults.
+//! to run in place of random faults. `SIM_MINUTES` runs new seeds for that long.
 
+mod disks;
 mod faults;
 mod history;
 mod host;
 mod libc_seam;
 mod network;
+mod places;
+mod progress;
 mod scenarios;
 mod workload;
 mod world;
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use world::World;
 
@@ -23,6 +28,8 @@ const TEST: &str = "seeds";
 /// Seeds of an ordinary run, and the virtual time with faults of each.
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
+
+static PANICKED: AtomicBool = AtomicBool::new(false);
 
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
@@ -47,14 +54,25 @@ fn simulate(seed: u64) -> bool {
             .without_time();
         log.init();
     }
+    // Tokio would catch a failed assertion of openraft, and a restart would hide it.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICKED.store(true, Ordering::SeqCst);
+        report(panic);
+    }));
     let verbose = variable("SIM_QUIET").is_none();
     let wanted = variable("SIM_SCENARIO").unwrap_or_default();
-    let scenario = scenarios::ALL.iter().find(|(name, ..)| *name == wanted);
-    let sizes = scenario.map_or(&[3, 3, 5][..], |(_, sizes, _)| sizes);
+    let scenario = scenarios::all().find(|(name, ..)| *name == wanted);
+    let sizes = scenario.map_or(&[2, 3, 3, 5][..], |(_, sizes, _)| sizes);
     let mut world = World::new(seed, dir.path().to_owned(), verbose, sizes);
     match scenario {
         Some((.., play)) => play(&mut world),
-        None => world.run(seconds() * 1_000),
+        None => {
+            if world.hosts.len() == 2 {
+                scenarios::add_witness(&mut world);
+            }
+            world.run(seconds() * 1_000);
+        }
     }
     world.settle();
     let mut history = world.history.lock();
@@ -71,17 +89,18 @@ fn simulate(seed: u64) -> bool {
     for violation in history.violations.iter().take(20) {
         println!("seed {seed}: VIOLATION: {violation}");
     }
-    history.violations.is_empty()
+    history.violations.is_empty() && !PANICKED.load(Ordering::SeqCst)
 }
 
 /// Runs a seed in a process of its own; what it printed.
-fn child(seed: u64, seconds: u64, scenario: &str) -> (bool, String) {
+fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let mut command = Command::new(std::env::current_exe().expect("this test is a program"));
     command.args(["--exact", "--nocapture", TEST]);
     command
         .env("SIM_SEED", seed.to_string())
         .env("SIM_SECONDS", seconds.to_string())
         .env("SIM_SCENARIO", scenario)
+        .envs(bug.map(|bug| ("XEBEC_PLANTED_BUG", bug)))
         .env("SIM_QUIET", "1");
     let output = command.output().expect("the child runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -105,22 +124,34 @@ fn seeds() {
         assert!(run.join().is_ok_and(|good| good), "seed {seed} failed");
         return;
     }
-    let range = variable("SIM_SEEDS").map_or(SEEDS, |text| {
+    let minutes = variable("SIM_MINUTES").map(|text| text.parse::<u64>().expect("minutes"));
+    let end = minutes.map(|minutes| Instant::now() + Duration::from_secs(60 * minutes));
+    let now = UNIX_EPOCH.elapsed().expect("it is after 1970").as_millis() as u64;
+    let range = variable("SIM_SEEDS").map_or(end.map_or(SEEDS, |_| now..u64::MAX), |text| {
         let (from, to) = text.split_once("..").expect("FROM..TO");
         from.parse().expect("a seed")..to.parse().expect("a seed")
     });
-    let mut failed = Vec::new();
-    for seed in range {
-        let (good, said) = child(seed, seconds(), "");
+    let scenario = variable("SIM_SCENARIO").unwrap_or_default();
+    let (mut passed, mut failed) = (0, Vec::new());
+    for seed in range.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
+        let (good, said) = child(seed, seconds(), &scenario, None);
         print!("{said}");
-        if !good {
+        if good {
+            passed += 1;
+        } else {
+            println!("{}", replay(seed, &scenario));
             failed.push(seed);
         }
     }
-    assert!(
-        failed.is_empty(),
-        "SIM_SEED=N shows what happens; N: {failed:?}"
-    );
+    println!("{passed} seeds passed, {} failed", failed.len());
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+fn replay(seed: u64, scenario: &str) -> String {
+    format!(
+        "to replay: SIM_SEED={seed} SIM_SECONDS={} SIM_SCENARIO={scenario} make test-long PARTS=simulation",
+        seconds()
+    )
 }
 
 #[test]
@@ -128,15 +159,36 @@ fn a_seed_replays() {
     if variable("SIM_SEED").is_some() {
         return;
     }
-    let (one, other) = (child(77, 6, ""), child(77, 6, ""));
+    let (one, other) = (child(77, 6, "", None), child(77, 6, "", None));
     assert!(one.0, "{}", one.1);
     assert_eq!(one.1, other.1);
 }
 
 #[test]
 fn scenarios_hold() {
-    for (name, ..) in scenarios::ALL {
-        let (good, said) = child(1, 0, name);
-        assert!(good, "SIM_SCENARIO={name} SIM_SEED=1: {said}");
+    for (name, ..) in scenarios::all() {
+        let (good, said) = child(1, 0, name, None);
+        assert!(good, "{said}{}", replay(1, name));
+    }
+}
+
+/// Each of these scenarios holds without its bug.
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn planted_bugs_are_found() {
+    for (bug, scenario) in [
+        ("keep-diverged", "restore-all"),
+        ("admit-clone", "clone"),
+        ("trust-missing-log", "remove-log"),
+        ("ignore-reversion", "revert"),
+        ("drop-late-heartbeat", "distance"),
+        ("vote-during-repair", "no-vote-during-repair"),
+    ] {
+        let (good, said) = child(1, 0, scenario, Some(bug));
+        println!("{bug}: {said}");
+        assert!(
+            !good && !said.contains("no such bug"),
+            "{scenario} does not find {bug}"
+        );
     }
 }

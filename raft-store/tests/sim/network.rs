@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 pub const MILLI: u64 = 1_000_000;
 /// Bytes that one direction of a connection holds.
 const PIPE_BYTES: usize = 256 * 1024;
+const PACKET_BYTES: usize = 1_460;
 
 /// One direction of a connection.
 struct Pipe {
@@ -28,6 +29,8 @@ struct Pipe {
     bytes: usize,
     /// Nothing arrives before what was sent before it.
     last: u64,
+    /// When a slow link has sent all that was written.
+    sent: u64,
     /// When the end arrives.
     closed: Option<u64>,
     reset: bool,
@@ -66,6 +69,10 @@ pub struct State {
     pub blocked: BTreeSet<(usize, usize)>,
     /// Directions in which a firewall refuses new connections.
     pub refused: BTreeSet<(usize, usize)>,
+    /// The round trip to hosts that are far from all others, nanoseconds.
+    pub distant: BTreeMap<usize, u64>,
+    /// A host behind 1 Mbit/s with 2 % loss.
+    pub throttled: Option<usize>,
     listening: BTreeMap<String, Listening>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
@@ -78,11 +85,33 @@ pub struct State {
 }
 
 impl State {
-    fn arrival(&mut self, id: u64) -> u64 {
+    fn round_trip(&self, from: usize, to: usize) -> u64 {
+        let longer = self.distant.get(&from).max(self.distant.get(&to));
+        longer.filter(|_| from != to).copied().unwrap_or(0)
+    }
+
+    fn is_throttled(&self, id: u64) -> bool {
+        self.pipes
+            .get(&id)
+            .zip(self.throttled)
+            .is_some_and(|(pipe, host)| pipe.from == host || pipe.to == host)
+    }
+
+    fn arrival(&mut self, id: u64, bytes: usize) -> u64 {
         let (least, most) = self.quality.latency_micros;
-        let micros = self.random.random_range(least..=most);
+        let round_trip = self.round_trip(self.pipes[&id].from, self.pipes[&id].to);
+        let mut delay = self.random.random_range(least..=most) * 1_000 + round_trip / 2;
+        let is_throttled = self.is_throttled(id);
         let pipe = self.pipes.get_mut(&id).expect("a stream's pipes exist");
-        pipe.last = pipe.last.max(self.now + micros * 1_000);
+        pipe.sent = pipe.sent.max(self.now);
+        if is_throttled {
+            pipe.sent += bytes as u64 * 8_000;
+            // TCP sends a lost packet again after its timeout, and what follows waits for it.
+            while self.random.random_ratio(1, 50) {
+                delay += round_trip + 200 * MILLI;
+            }
+        }
+        pipe.last = pipe.last.max(pipe.sent + delay);
         pipe.last
     }
 
@@ -94,6 +123,7 @@ impl State {
             pieces: VecDeque::new(),
             bytes: 0,
             last: self.now,
+            sent: self.now,
             closed: None,
             reset: false,
             dead: false,
@@ -133,6 +163,8 @@ impl Net {
             quality: Quality::GOOD,
             blocked: BTreeSet::new(),
             refused: BTreeSet::new(),
+            distant: BTreeMap::new(),
+            throttled: None,
             listening: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next_pipe: 0,
@@ -224,7 +256,13 @@ impl PeerNetwork for HostNet {
         let micros = {
             let mut state = self.net.lock();
             let (least, most) = state.quality.latency_micros;
+            let there = state
+                .listening
+                .get(url)
+                .map_or(self.host, |listening| listening.host);
+            // The handshakes of TCP and TLS.
             state.random.random_range(least..=most) * 2
+                + 2 * state.round_trip(self.host, there) / 1_000
         };
         tokio::time::sleep(Duration::from_micros(micros)).await;
         let (stream, blocked) = {
@@ -368,8 +406,16 @@ impl AsyncWrite for Stream {
                 }
             }
         }
-        let at = match state.pipes.get(&self.write) {
-            Some(pipe) if !pipe.reset => state.arrival(self.write),
+        let bytes = match state.is_throttled(self.write) {
+            true => &bytes[..bytes.len().min(PACKET_BYTES)],
+            false => bytes,
+        };
+        let at = match state.pipes.get_mut(&self.write) {
+            Some(pipe) if !pipe.reset && pipe.bytes >= PIPE_BYTES => {
+                pipe.writer = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            Some(pipe) if !pipe.reset => state.arrival(self.write, bytes.len()),
             _ => {
                 drop(state);
                 wakers.into_iter().for_each(Waker::wake);
@@ -377,10 +423,6 @@ impl AsyncWrite for Stream {
             }
         };
         let pipe = state.pipes.get_mut(&self.write).expect("looked at above");
-        if pipe.bytes >= PIPE_BYTES {
-            pipe.writer = Some(context.waker().clone());
-            return Poll::Pending;
-        }
         pipe.bytes += bytes.len();
         pipe.pieces.push_back((at, Bytes::copy_from_slice(bytes)));
         Poll::Ready(Ok(bytes.len()))
@@ -393,7 +435,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.net.lock();
         if state.pipes.contains_key(&self.write) {
-            let at = state.arrival(self.write);
+            let at = state.arrival(self.write, 0);
             let pipe = state.pipes.get_mut(&self.write).expect("looked at above");
             pipe.closed = Some(at);
         }
@@ -407,7 +449,7 @@ impl Drop for Stream {
         let silent = state.silent;
         let mut wakers = Vec::new();
         if state.pipes.contains_key(&self.write) {
-            let at = state.arrival(self.write);
+            let at = state.arrival(self.write, 0);
             let pipe = state.pipes.get_mut(&self.write).expect("looked at above");
             // Whichever end goes last takes the pipe with it.
             if pipe.dead {

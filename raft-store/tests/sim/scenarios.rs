@@ -4,24 +4,47 @@ use raft_store::{Bootstrap, PutRequest};
 
 use super::network::MILLI;
 use super::world::{World, name, url};
+use super::{disks, places};
 
 /// A name, the sizes that the cluster may have, and what is done to it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-pub const ALL: [Scenario; 6] = [
+const ALL: [Scenario; 8] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
     ("resets", &[3], resets),
     ("refused", &[3], refused),
     ("witness", &[2], witness),
+    ("far-witness", &[2], far_witness),
+    ("no-vote-during-repair", &[3], disks::no_vote_during_repair),
 ];
 
-impl World {
-    fn pass(&mut self, millis: u64) {
-        (0..millis).for_each(|_| self.step());
-    }
+/// A name, and what is done to a healthy cluster of three voters or more.
+type Lasting = (&'static str, fn(&mut World));
 
+/// Faults that last until the cluster has coped with them. Random runs draw from them, and each is a scenario as well.
+pub const LASTING: [Lasting; 12] = [
+    ("revert", disks::revert),
+    ("restore-all", disks::restore_all),
+    ("remove-log", disks::remove_log),
+    ("damage", disks::damage),
+    ("alter", disks::alter),
+    ("unlink", disks::unlink),
+    ("hang", disks::hang),
+    ("no-space", disks::no_space),
+    ("clone", places::clone),
+    ("move", places::relocate),
+    ("distance", places::distance),
+    ("slow-link", places::slow_link),
+];
+
+pub fn all() -> impl Iterator<Item = Scenario> {
+    ALL.into_iter()
+        .chain(LASTING.map(|(name, play)| (name, &[3][..], play)))
+}
+
+impl World {
     /// Starts who is down; the leader once all follow it.
     fn recover(&mut self) -> usize {
         self.hosts.iter_mut().for_each(|host| host.starts_at = 0);
@@ -30,7 +53,7 @@ impl World {
         self.leader().expect("a write was accepted")
     }
 
-    fn term(&self) -> Option<u64> {
+    pub fn term(&self) -> Option<u64> {
         let stores = self.hosts.iter().filter_map(|host| host.store());
         stores.map(|store| store.leader().term).max()
     }
@@ -113,8 +136,7 @@ fn refused(world: &mut World) {
     }
 }
 
-/// The only survivor that has the newest writes is the witness.
-fn witness(world: &mut World) {
+pub fn add_witness(world: &mut World) -> usize {
     let leader = world.recover();
     let added = world.call(leader, |store| async move {
         store.member_add_witness(vec![url(2, 0)]).await
@@ -124,7 +146,24 @@ fn witness(world: &mut World) {
         .expect("a response")
         .expect("a witness");
     let members = (0..3).map(|at| (name(at), url(at, 0))).collect();
-    let witness = world.add_host(Bootstrap::Existing { members });
+    world.add_host(Bootstrap::Existing { members })
+}
+
+/// Either master may fail while the witness is far away.
+fn far_witness(world: &mut World) {
+    let witness = add_witness(world);
+    for (lost, round_trip) in [(0, 130), (1, 600), (0, 600)] {
+        world.calm();
+        world.net.lock().distant.insert(witness, round_trip * MILLI);
+        world.pass(4_000);
+        world.switch_off(lost);
+        world.require_steady_progress(1 - lost);
+    }
+}
+
+/// The only survivor that has the newest writes is the witness.
+fn witness(world: &mut World) {
+    let witness = add_witness(world);
     for slowness in [1, 30] {
         let leader = world.recover();
         assert_ne!(leader, witness);

@@ -93,7 +93,7 @@ impl Client {
             .entry(error.to_string())
             .or_default() += 1;
         match error {
-            Error::TimeoutLeaderFailed | Error::OutcomeUnknown(_) => Seen::Unknown,
+            Error::TimeoutLeaderFailed | Error::Stopped | Error::OutcomeUnknown(_) => Seen::Unknown,
             _ => Seen::Refused { values },
         }
     }

@@ -27,6 +27,8 @@ pub struct World {
     pub random: StdRng,
     pub dir: PathBuf,
     pub verbose: bool,
+    /// Members change their addresses by themselves, as masters do.
+    pub may_move: bool,
     next_client: u64,
 }
 
@@ -45,6 +47,7 @@ impl World {
             history: Shared::default(),
             dir,
             verbose,
+            may_move: seed % 2 == 1,
             next_client: 0,
             random,
         };
@@ -83,7 +86,8 @@ impl World {
         config.block_cache_bytes = 1024 * 1024;
         config.watch_ring_bytes = 8 * 1024;
         config.quota_backend_bytes = 0;
-        config.disk_reserve_bytes = 0;
+        config.disk_reserve_bytes = 1024;
+        config.peer_urls_may_change = self.may_move;
         let rate = self.random.random_range(950_000..1_050_000);
         let mut host = Host::new(number, config, rate);
         host.start(&self.history);
@@ -132,6 +136,10 @@ impl World {
             HostState::Serving(store) => {
                 if !host.busy {
                     host.busy = true;
+                    if !host.tampered && host.config.data_dir.join("lost+found").exists() {
+                        self.history
+                            .violation(format!("{} was repaired without a cause", name(at)));
+                    }
                     self.start_clients(at, &store);
                 }
             }
@@ -139,6 +147,14 @@ impl World {
                 host.retired = true;
                 host.clear();
                 self.trace(&format!("{} is over: {why}", name(at)));
+            }
+            HostState::NeedsRepair(why) => {
+                if !host.tampered {
+                    self.history
+                        .violation(format!("{} ends without a cause: {why}", name(at)));
+                }
+                host.clear();
+                self.trace(&format!("{} restarts: {why}", name(at)));
             }
             HostState::Stopped => host.clear(),
         }
@@ -247,15 +263,7 @@ impl World {
 
     /// Everything works again; then all must come to agree. What does not is a violation.
     pub fn settle(&mut self) {
-        self.net.heal(false);
-        self.net.lock().quality = super::network::Quality::GOOD;
-        let now = self.net.now();
-        for host in &mut self.hosts {
-            host.stands_until = 0;
-            host.slowness = 1;
-            host.starts_at = host.starts_at.min(now);
-        }
-        self.trace("everything works again");
+        self.calm();
         // Leases end, new members catch up.
         for _ in 0..6_000 {
             self.step();
@@ -292,7 +300,7 @@ impl World {
         self.check_hashes(&members);
     }
 
-    fn host_of(&self, member: &Member) -> Option<usize> {
+    pub fn host_of(&self, member: &Member) -> Option<usize> {
         self.serving()
             .into_iter()
             .find(|at| self.hosts[*at].config.name == member.name)

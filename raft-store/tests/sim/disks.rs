@@ -1,0 +1,269 @@
+//! Disks that do not keep what they were given. Most of these faults return once the repair is due, so that the faults that
+//! follow meet it half done.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use raft_store::{Error, MemberHealth};
+use rand::Rng;
+
+use super::host::{Backup, files_in};
+use super::network::MILLI;
+use super::world::World;
+
+impl World {
+    pub fn data(&self, at: usize) -> PathBuf {
+        self.hosts[at].config.data_dir.clone()
+    }
+
+    fn segments(&self, at: usize) -> Vec<PathBuf> {
+        let mut files = files_in(&self.data(at).join("log"));
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
+        files
+    }
+
+    fn state(&self, at: usize) -> PathBuf {
+        let identity = fs::read(self.data(at).join("store.json")).expect("it has an identity");
+        let identity: serde_json::Value = serde_json::from_slice(&identity).expect("it is JSON");
+        self.data(at).join(
+            identity["state_generation"]
+                .as_u64()
+                .map_or("state".to_owned(), |number| format!("state.{number}")),
+        )
+    }
+
+    fn delete_segments(&self, at: usize) {
+        self.segments(at)
+            .iter()
+            .try_for_each(fs::remove_file)
+            .expect("they are there");
+    }
+
+    /// A voter to tamper with, and another. The members have been flushed and probed.
+    fn victim_and_observer(&mut self) -> (usize, usize) {
+        let voters = self.calm();
+        self.pass(1_500);
+        self.hosts[voters[0]].tampered = true;
+        (voters[0], voters[1])
+    }
+
+    fn require_repair(&mut self, observer: usize, at: usize, cause: &str) {
+        self.switch_on(at);
+        let has_cause = |health: &MemberHealth| {
+            health
+                .repairs
+                .last()
+                .is_some_and(|repair| repair.cause.contains(cause))
+        };
+        self.require_health(
+            observer,
+            at,
+            &format!("needs a repair ({cause})"),
+            |health| health.is_repairing() && has_cause(health),
+        );
+        self.require_progress(observer);
+    }
+}
+
+/// One machine is reverted to a snapshot.
+pub fn revert(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let backup = Backup::of(&world.data(at));
+    (0..8).for_each(|_| world.require_progress(at));
+    world.pass(2_500);
+    world.switch_off(at);
+    world.require_progress(observer);
+    backup.restore(&world.data(at));
+    world.require_repair(observer, at, "went back in time");
+}
+
+/// All machines are restored from backups, and the newest starts last. What only that one holds is lost by the operator's choice.
+pub fn restore_all(world: &mut World) {
+    let (newest, observer) = world.victim_and_observer();
+    let others = world.serving().into_iter().filter(|at| *at != newest);
+    let backups: Vec<_> = others.map(|at| (at, Backup::of(&world.data(at)))).collect();
+    let mut history = world.history.lock().clone();
+    // The restored cluster will use these terms again.
+    for _ in 0..world.random.random_range(0..3) {
+        world.switch_off(world.leader().unwrap_or(observer));
+        world.calm();
+    }
+    (0..8).for_each(|_| world.require_progress(newest));
+    world
+        .serving()
+        .into_iter()
+        .for_each(|at| world.switch_off(at));
+    history
+        .watches
+        .iter_mut()
+        .for_each(|watch| watch.attached = false);
+    history.violations = world.history.lock().violations.clone();
+    *world.history.lock() = history;
+    for (at, backup) in backups {
+        backup.restore(&world.data(at));
+        world.switch_on(at);
+    }
+    (0..world.random.random_range(1..30)).for_each(|_| world.require_progress(observer));
+    world.hosts[newest].awaits_leader = true;
+    world.require_repair(observer, newest, "has diverged");
+}
+
+/// The member must notice by itself: a sole member has nobody to tell it.
+pub fn remove_log(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    world.switch_off(at);
+    match world.random.random_range(0..3) {
+        0 => world.delete_segments(at),
+        1 => fs::remove_file(world.segments(at).pop().expect("it has one")).expect("it is there"),
+        _ => fs::remove_dir_all(world.data(at).join("log")).expect("it is there"),
+    }
+    world.require_repair(observer, at, "missing");
+}
+
+pub fn damage(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let kind = world.random.random_range(0..4);
+    // A log is also cut short under a running member.
+    if kind > 0 {
+        world.switch_off(at);
+    }
+    let segments = world.segments(at);
+    let cause = match kind {
+        0 | 1 => {
+            let newest = File::options()
+                .write(true)
+                .open(&segments[segments.len() - 1]);
+            newest
+                .and_then(|file| file.set_len(world.random.random_range(0..4_000)))
+                .expect("it is cut");
+            "the log is damaged"
+        }
+        2 => {
+            let mut bytes = fs::read(&segments[0]).expect("it is there");
+            bytes[world.random.random_range(0..24)] ^= 1 << world.random.random_range(0..8);
+            fs::write(&segments[0], bytes).expect("it is written");
+            "the log is damaged"
+        }
+        _ => {
+            fs::write(world.state(at).join("CURRENT"), "noise").expect("it is written");
+            "Corruption"
+        }
+    };
+    world.require_repair(observer, at, cause);
+}
+
+/// A key vanishes from one state, with all checksums right. Only hashes show it.
+pub fn alter(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let key = format!("altered-{}", world.net.now());
+    world.require("the key is written", |world| world.put(at, &key, 0).is_ok());
+    world.stop(at);
+    world.hosts[at].starts_at = u64::MAX;
+    world.require("it has stopped", |world| !world.hosts[at].is_up());
+    {
+        let (options, path) = (rocksdb::Options::default(), world.state(at));
+        let families = rocksdb::DB::list_cf(&options, &path).expect("it is a database");
+        let state = rocksdb::DB::open_cf(&options, &path, families).expect("it opens");
+        let current = state.cf_handle("current").expect("it has the family");
+        state
+            .delete_cf(current, key)
+            .and_then(|()| state.flush_cf(current))
+            .expect("it is written");
+    }
+    world.hosts[at].awaits_leader = true;
+    world.require_repair(observer, at, "another hash");
+}
+
+/// The logs of all running members are deleted, and later all crash. Nothing is lost.
+pub fn unlink(world: &mut World) {
+    let voters = world.calm();
+    for at in &voters {
+        world.hosts[*at].tampered = true;
+        world.delete_segments(*at);
+    }
+    world.pass(1_500);
+    world.require_progress(voters[0]);
+    voters.into_iter().for_each(|at| world.switch_off(at));
+    world.calm();
+}
+
+pub fn hang(world: &mut World) {
+    for takes_leader in [true, false] {
+        let mut voters = world.calm();
+        voters.sort_by_key(|at| (Some(*at) == world.leader()) != takes_leader);
+        let (at, observer) = (voters[0], voters[1]);
+        world.hosts[at].disk_hung = true;
+        world.require_health(observer, at, "has a hung disk", |health| {
+            health.disk_hung.is_some()
+        });
+        world.require("another member leads", |world| {
+            world.leader().is_some_and(|leader| leader != at)
+        });
+        world.require_steady_progress(observer);
+        world.require_health(observer, at, "lags", |health| {
+            health.lag_entries > 0 && !health.lag.is_zero()
+        });
+        world.hosts[at].disk_hung = false;
+    }
+}
+
+/// One full disk stops nothing; full disks everywhere, or the quota, refuse writes until the cause is gone.
+pub fn no_space(world: &mut World) {
+    let voters = world.calm();
+    let at = world.leader().unwrap_or(voters[0]);
+    let is_refused = |world: &mut World| world.put(at, "probe", 0) == Err(Error::NoSpace);
+    world.hosts[at].disk_full = true;
+    world.require("another member leads", |world| {
+        world.leader().is_some_and(|leader| leader != at)
+    });
+    world.require_progress(at);
+    world
+        .hosts
+        .iter_mut()
+        .for_each(|host| host.disk_full = true);
+    world.require("full disks refuse writes", is_refused);
+    world
+        .hosts
+        .iter_mut()
+        .for_each(|host| host.disk_full = false);
+    world.calm();
+    for quota in [1, 0] {
+        world.hosts[at].config.quota_backend_bytes = quota;
+        world.switch_off(at);
+        world.switch_on(at);
+        world.require("the quota's alarm refuses writes", is_refused);
+    }
+    world.require("the alarm is disarmed", |world| {
+        let pending = world.call(at, |store| async move {
+            for alarm in store.alarms().await?.alarms {
+                store.alarm_deactivate(alarm.member_id, alarm.kind).await?;
+            }
+            Ok::<_, Error>(())
+        });
+        world.await_response(&pending, 15_000) == Some(Ok(()))
+    });
+    world.require_progress(at);
+}
+
+/// Without a healthy majority, a damaged member keeps its data, and one that is being repaired elects nobody.
+pub fn no_vote_during_repair(world: &mut World) {
+    let (at, other) = world.victim_and_observer();
+    let third = 3 - at - other;
+    world.switch_off(at);
+    world.delete_segments(at);
+    world.switch_off(third);
+    world.switch_on(at);
+    world.pass(8_000);
+    let aside = world.data(at).join("lost+found/repair-1/state");
+    assert!(
+        world.hosts[at].store().is_none() && !aside.exists(),
+        "it was repaired without a majority"
+    );
+    world.net.lock().distant.insert(at, 200 * MILLI);
+    world.switch_on(third);
+    world.require("its data is moved aside", |_| aside.exists());
+    let leader = world.leader().expect("it has ordered the repair");
+    world.switch_off(leader);
+    world.pass(8_000);
+    assert_eq!(world.leader(), None, "it has voted during its repair");
+}

@@ -1,0 +1,120 @@
+//! Members that are far away, behind a slow link, at a new address, or at two addresses at once.
+
+use std::time::Duration;
+
+use raft_store::Bootstrap;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+use super::host::Backup;
+use super::network::MILLI;
+use super::world::{World, url};
+
+impl World {
+    /// Starts a copy of a host's disk under another name and address.
+    fn copy_host(&mut self, at: usize) -> usize {
+        let copy = self.add_host(Bootstrap::Alone);
+        Backup::of(&self.data(at)).restore(&self.data(copy));
+        self.hosts[copy].tampered = true;
+        copy
+    }
+
+    /// Cuts these hosts off from all others.
+    fn isolate(&mut self, room: &[usize]) {
+        for other in (0..self.hosts.len()).filter(|at| !room.contains(at)) {
+            self.net
+                .lock()
+                .blocked
+                .extend(room.iter().flat_map(|at| [(*at, other), (other, *at)]));
+        }
+    }
+}
+
+/// A copy starts beside the original: first where all can talk, then in a room where it would complete a second majority.
+pub fn clone(world: &mut World) {
+    let voters = world.calm();
+    let copy = world.copy_host(voters[0]);
+    world.require("the copy ends", |world| world.hosts[copy].retired);
+    world.require_progress(voters[0]);
+    // With etcd's flags a process does not know its address, and notices only an original that it can reach.
+    if !world.may_move {
+        return;
+    }
+    let copy = world.copy_host(voters[0]);
+    let mut room = voters[voters.len() / 2 + 1..].to_vec();
+    room.push(copy);
+    world.isolate(&room);
+    world.require_progress(voters[0]);
+    assert!(
+        world.put(room[0], "probe", 0).is_err(),
+        "both rooms accept writes"
+    );
+    world.net.heal(false);
+    world.require("one of the two ends", |world| {
+        world.hosts[copy].retired || world.hosts[voters[0]].retired
+    });
+}
+
+/// A member comes back at another address. Then it moves to another machine while its former process is cut off.
+pub fn relocate(world: &mut World) {
+    if !world.may_move {
+        return;
+    }
+    let at = world.calm()[0];
+    world.switch_off(at);
+    let urls = vec![url(at, world.random.random_range(1..10_000))];
+    let config = &mut world.hosts[at].config;
+    (config.peer_urls, config.listen_peer_urls) = (urls.clone(), urls);
+    world.calm();
+    let copy = world.copy_host(at);
+    world.isolate(&[at]);
+    world.require_progress(copy);
+    let keep = world.random.random();
+    world.net.heal(keep);
+    world.require("the former process ends", |world| world.hosts[at].retired);
+}
+
+/// All members are far apart, lose their leader, and start without knowing the distance.
+pub fn distance(world: &mut World) {
+    let mut voters = world.calm();
+    let round_trip = *[120, 300, 600]
+        .choose(&mut world.random)
+        .expect("it is not empty");
+    world.trace(&format!("the round trip is {round_trip} ms"));
+    world
+        .net
+        .lock()
+        .distant
+        .extend((0..world.hosts.len()).map(|at| (at, round_trip * MILLI)));
+    let least = Duration::from_millis(round_trip * 9 / 10);
+    world.require_health(voters[0], voters[1], "is distant", |health| {
+        health.round_trip > Some(least)
+    });
+    world.require_steady_progress(voters[0]);
+    voters.sort_by_key(|at| Some(*at) != world.leader());
+    world.switch_off(voters[0]);
+    world.require_progress(voters[1]);
+    for at in &voters {
+        world.switch_off(*at);
+        world.switch_on(*at);
+    }
+    world.require_progress(voters[0]);
+}
+
+/// A member catches up, from the log or by a snapshot, over a link on which one entry takes longer than any timeout.
+pub fn slow_link(world: &mut World) {
+    let voters = world.calm();
+    let (at, other) = (voters[0], voters[1]);
+    world.switch_off(at);
+    let small = *[0, 6].choose(&mut world.random).expect("it is not empty");
+    for bytes in std::iter::repeat_n(60_000, small).chain([600_000]) {
+        world.require("a large value is written", |world| {
+            world.put(other, "probe", bytes).is_ok()
+        });
+    }
+    world.net.lock().throttled = Some(at);
+    world.net.lock().distant.insert(at, 50 * MILLI);
+    world.switch_on(at);
+    world.require_progress(at);
+    world.require_steady_progress(other);
+}
