@@ -159,6 +159,7 @@ case ${1-} in
     exit 2
     ;;
 *)
+    set -- "$(dirname "$0")/fail-on-panic.sh" "$@"
     [[ $EUID = 0 && -z ${XEBEC_SANDBOX-} ]] || exec "$@"
     trap 'kill $!; wait $!; exit 143' INT TERM
     run setsid setpriv --pdeathsig TERM "$0" --supervise "$@"

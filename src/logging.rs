@@ -25,11 +25,14 @@ pub fn init(args: &LogArgs) -> Result<()> {
         })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // Reporting that the log cannot be written, as on a full disk, would panic.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
     match args.log_format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
     }
+    tracing::info!(version = %crate::version::own(), "starting xebec");
     for notice in &args.notices {
         tracing::warn!("{notice}");
     }

@@ -9,6 +9,7 @@ mod embedded_store;
 mod health_socket;
 mod logging;
 mod machine;
+mod panics;
 mod pem_file;
 mod poll;
 mod process;
@@ -20,6 +21,10 @@ use std::process::ExitCode;
 use ::masters::{self, backups, data_dir, join_token, version};
 
 fn main() -> ExitCode {
+    panics::reported(run)
+}
+
+fn run() -> ExitCode {
     // Pages of 2 MB would be resident as a whole for the few kilobytes that are used of many. Not vital.
     let _ = nix::sys::prctl::set_thp_disable(true);
     let cli = match cli::parse(std::env::args_os().collect(), std::env::vars_os()) {

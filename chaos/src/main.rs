@@ -73,6 +73,9 @@ async fn main() -> anyhow::Result<()> {
         Command::Run(args) if args.agents() > 0 => sandbox::enter()?,
         _ => {}
     }
+    if !matches!(command, Command::Bench(_)) {
+        sandbox::fail_on_panic()?;
+    }
     match command {
         Command::Bench(bench) => bench::run(bench).await,
         Command::Run(args) => tokio::task::spawn_blocking(move || run::run(&args)).await?,

@@ -1,4 +1,4 @@
-//! Keeps real nodes off the host, whose sysctls, cgroups and files they would change.
+//! The scripts that a run is wrapped in. One keeps real nodes off the host, and the other fails a run in which Xebec panicked.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -12,10 +12,22 @@ pub fn enter() -> Result<()> {
     if std::env::var_os("XEBEC_SANDBOX").is_some() || !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    let sandbox = script("sandbox.sh");
-    let error = Command::new(&sandbox)
+    restart_in("sandbox.sh")
+}
+
+/// The same with `scripts/fail-on-panic.sh`, which the sandbox includes.
+pub fn fail_on_panic() -> Result<()> {
+    if std::env::var_os("XEBEC_PANIC_LOG").is_some() {
+        return Ok(());
+    }
+    restart_in("fail-on-panic.sh")
+}
+
+fn restart_in(name: &str) -> Result<()> {
+    let wrapper = script(name);
+    let error = Command::new(&wrapper)
         .arg(std::env::current_exe()?)
         .args(std::env::args_os().skip(1))
         .exec();
-    Err(error).with_context(|| format!("failed to run {}", sandbox.display()))
+    Err(error).with_context(|| format!("failed to run {}", wrapper.display()))
 }

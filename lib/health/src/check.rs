@@ -115,7 +115,7 @@ impl Check {
         self.health.0.send_if_modified(|checks| {
             let before = checks.insert(check, now.clone()).flatten();
             match (&before, &now) {
-                (Some(_), None) => tracing::info!(check, "health check passes again"),
+                (Some(_), None) => tracing::info!(check, "health check passes"),
                 (None, Some(Problem { cause, fix, .. })) => {
                     tracing::warn!(check, cause, fix, "health check failed");
                 }

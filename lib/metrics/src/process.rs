@@ -1,7 +1,16 @@
 //! The metrics of the process, as every client library of Prometheus has them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use crate::Kind::{Counter, Gauge};
 use crate::Page;
+
+static PANICS: AtomicU64 = AtomicU64::new(0);
+
+/// Adds one to `xebec_panics_total`. It takes no lock, so a panic hook may call it.
+pub fn count_panic() {
+    PANICS.fetch_add(1, Ordering::Relaxed);
+}
 
 impl Page {
     /// Dashboards read the number of asynchronous tasks under Go's name.
@@ -15,9 +24,10 @@ impl Page {
         );
     }
 
-    /// Adds the `process_*` metrics; none where `/proc` is unavailable.
+    /// Adds the number of panics and, where `/proc` is available, the `process_*` metrics.
     #[rustfmt::skip]
     pub fn process(&mut self) {
+        self.single("xebec_panics_total", Counter, "Panics of the process", &[], PANICS.load(Ordering::Relaxed) as f64);
         let Some(process) = Process::read() else { return };
         for (name, kind, help, value) in [
             ("process_cpu_seconds_total", Counter, "CPU time of the process", process.cpu_seconds),

@@ -40,7 +40,10 @@ pub(super) fn spawn(config: &DnsConfig, sockets: &Sockets) -> io::Result<(Child,
         .arg(format!("--cluster-domain={}", config.cluster_domain))
         .arg(format!("--log-level={level}"))
         .env_clear()
-        .envs(std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH"))
+        .envs(
+            std::env::vars_os()
+                .filter(|(name, _)| name == "LD_LIBRARY_PATH" || name == "XEBEC_PANIC_LOG"),
+        )
         .current_dir("/")
         .stdin(OwnedFd::from(sockets.udp.try_clone()?))
         .stdout(OwnedFd::from(sockets.tcp.try_clone()?))

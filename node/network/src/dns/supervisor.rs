@@ -305,6 +305,9 @@ impl Log {
                 Some((METRICS, counts)) => metrics::add(counts),
                 Some(("TRACE" | "DEBUG", text)) => tracing::debug!("DNS process: {text}"),
                 _ => {
+                    if line.contains("panicked at ") {
+                        component_metrics::count_panic();
+                    }
                     tracing::warn!("DNS process: {}", line.trim());
                     self.last_words = format!(": {}", line.trim());
                 }

@@ -9,6 +9,8 @@ XebecFrequentLeaderChanges:
 - ['etcd_server_leader_changes_seen_total{job="kube-etcd"}', '0+1x90', '3x90']
 XebecHealthCheckFailing:
 - ['xebec_health_check', '0x90', '1x90']
+XebecPanicked:
+- ['xebec_panics_total{job="kubelet"}', '0+1x90', '2x90']
 XebecStoreAlarm:
 - ['xebec_store_alarm', '1x90', '0x90']
 XebecStoreDiskLow:

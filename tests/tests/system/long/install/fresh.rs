@@ -116,6 +116,8 @@ impl FreshMachine {
 impl Drop for FreshMachine {
     fn drop(&mut self) {
         eprintln!("{}", self.run("journalctl --lines=40").unwrap_or_default());
+        // Its services do not inherit XEBEC_PANIC_LOG.
+        let panics = self.run("journalctl --identifier=xebec | grep 'panicked at '");
         let cleared = self.holder.signal("KILL").and_then(|()| {
             let remove = r#"find /sys/fs/cgroup -depth -type d -path "*/${1##*/}*" -delete"#;
             eventually("its cgroups are empty", WAIT_TIMEOUT, || {
@@ -131,5 +133,6 @@ impl Drop for FreshMachine {
         if let Err(error) = cleared {
             eprintln!("ending a machine: {error:#}");
         }
+        assert!(panics.is_err() || std::thread::panicking(), "{panics:?}");
     }
 }
