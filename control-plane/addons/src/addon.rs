@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Masters;
 use crate::folder::File;
+use crate::held::Reason;
 use crate::objects::ObjectId;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,12 +17,18 @@ pub struct Addon {
     pub file: String,
     /// By the names of the masters that have the file.
     pub sources: BTreeMap<String, Source>,
-    /// Of the manifest in effect. Both are empty when the last master has deleted the file.
+    /// Of the manifest in effect. Both are empty when the last master was seen to delete the file.
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
     /// Objects that may have been applied, and were not pruned since.
     pub inventory: BTreeSet<ObjectId>,
+    /// Objects that have left the inventory, and that only an administrator deletes.
+    pub held: BTreeSet<(ObjectId, Reason)>,
+    /// The objects that a master saw being removed from the file, until the leader has pruned them.
+    pub removed: BTreeSet<ObjectId>,
+    /// The cluster id at that time. After a restore it differs, and `removed` does not count.
+    pub removed_in: u64,
     /// Of its Secret; empty before that exists.
     #[serde(skip)]
     pub resource_version: String,
@@ -33,15 +40,36 @@ pub struct Addon {
 pub struct Source {
     /// The id of its folder.
     folder: String,
+    /// The cluster id under which the master last had the file.
+    cluster_id: u64,
     /// When it could last be read.
     digest: String,
     error: Option<String>,
     skipped: bool,
 }
 
+/// The master whose folder is recorded.
+pub struct Observer<'a> {
+    pub master: &'a str,
+    pub folder: &'a str,
+    pub cluster_id: u64,
+    pub masters: &'a Masters,
+}
+
+/// Whether this is the name of a flag's manifest.
+pub fn is_bundled(file: &str) -> bool {
+    file.starts_with("--") && !file.contains('.')
+}
+
 impl Addon {
-    /// Records what `master` has in its folder. The last edit wins; a copy that merely differs changes nothing.
-    pub fn observe(&mut self, master: &str, folder: &str, file: Option<&File>, masters: &Masters) {
+    /// Records what a master has in its folder. The last edit wins; a copy that merely differs changes nothing.
+    pub fn observe(&mut self, observer: &Observer<'_>, file: Option<&File>) {
+        let &Observer {
+            master,
+            folder,
+            cluster_id,
+            masters,
+        } = observer;
         if file == Some(&File::Changing) {
             return;
         }
@@ -52,16 +80,17 @@ impl Addon {
             .remove(master)
             .filter(|source| source.folder == folder);
         let Some(file) = file else {
-            if before.is_some() && self.sources.is_empty() {
-                (self.digest, self.manifest) = Default::default();
-                if before.is_some_and(|source| source.skipped) {
-                    self.inventory.clear();
-                }
+            // A flag can only be dropped by a restart.
+            if is_bundled(&self.file)
+                && before.is_some_and(|source| source.cluster_id == cluster_id)
+            {
+                self.confirm_removal(&self.inventory.clone(), cluster_id);
             }
             return;
         };
         let mut source = Source {
             folder: folder.to_owned(),
+            cluster_id,
             digest: before.unwrap_or_default().digest,
             ..Source::default()
         };
@@ -72,12 +101,57 @@ impl Addon {
                     self.digest.clone_from(&manifest.digest);
                     self.manifest = manifest.compressed.clone();
                 }
+                if source.digest != manifest.digest {
+                    self.removed.retain(|id| !id.is_in(&manifest.objects));
+                }
                 source.digest.clone_from(&manifest.digest);
             }
             File::Broken(error) | File::Unreadable(error) => source.error = Some(error.clone()),
-            File::Skipped | File::Changing => source.skipped = true,
+            File::Skipped | File::Changing => {
+                source.skipped = true;
+                self.removed.clear();
+            }
         }
         self.sources.insert(master.to_owned(), source);
+    }
+
+    /// Allows the leader to prune these objects.
+    pub fn confirm_removal(&mut self, written: &BTreeSet<ObjectId>, cluster_id: u64) {
+        if written.is_empty() {
+            return;
+        }
+        if std::mem::replace(&mut self.removed_in, cluster_id) != cluster_id {
+            self.removed.clear();
+        }
+        // The leader may have seen the edit long before the folder settled.
+        let unconfirmed = self
+            .held
+            .iter()
+            .filter(|(id, reason)| *reason == Reason::Unconfirmed && id.is_in(written));
+        self.inventory.extend(unconfirmed.map(|(id, _)| id.clone()));
+        self.held.retain(|(id, _)| !self.inventory.contains(id));
+        self.removed.extend(
+            self.inventory
+                .iter()
+                .filter(|id| id.is_in(written))
+                .cloned(),
+        );
+        if self.sources.is_empty() {
+            (self.digest, self.manifest) = Default::default();
+        }
+    }
+
+    pub fn has(&self, id: &ObjectId) -> bool {
+        self.inventory.contains(id) || self.held.iter().any(|(held, _)| held == id)
+    }
+
+    pub fn is_removal_confirmed(&self, id: &ObjectId, cluster_id: u64) -> bool {
+        self.removed_in == cluster_id && self.removed.contains(id)
+    }
+
+    /// The copy in effect was deleted, and another master has yet to store its own.
+    pub fn awaits_another_copy(&self) -> bool {
+        !self.sources.is_empty() && self.in_effect_on().is_none()
     }
 
     /// A master whose copy is the one in effect.
@@ -101,14 +175,14 @@ impl Addon {
 
     /// Nothing is left to remember.
     pub fn is_gone(&self) -> bool {
-        self.sources.is_empty() && self.digest.is_empty() && self.inventory.is_empty()
+        self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty()
     }
 
     /// What is wrong with the masters' copies.
     pub fn problems(&self) -> Vec<String> {
-        if self.sources.is_empty() && !self.digest.is_empty() {
+        if self.sources.is_empty() && !self.digest.is_empty() && !self.held.is_empty() {
             return vec![
-                "no master has it any more, and its stored copy is applied; put it back".into(),
+                "no master has it any more, and its objects were kept; put it back, or delete the objects that `xebec status` lists".into(),
             ];
         }
         let problems = self.sources.iter().filter_map(|(master, source)| {
@@ -142,28 +216,34 @@ mod tests {
             "s" => Some(File::Skipped),
             digest => Some(File::Read(Manifest {
                 digest: digest.into(),
-                compressed: Bytes::new(),
+                ..Manifest::default()
             })),
         };
         let masters = ["a", "b", "c"].map(String::from).into();
-        addon.observe(&folder.to_lowercase(), folder, file.as_ref(), &masters);
+        let observer = Observer {
+            master: &folder.to_lowercase(),
+            folder,
+            cluster_id: 1,
+            masters: &masters,
+        };
+        addon.observe(&observer, file.as_ref());
     }
 
     #[test]
-    fn the_last_edit_wins_and_only_a_deletion_removes() {
+    fn the_last_edit_wins_and_the_stored_copy_outlives_a_missing_file() {
         for (steps, in_effect, problems) in [
             ("a1 b-", "1", 0),
             ("a2 b1", "2", 1),
             ("a1 b1 b2 a1", "2", 1),
             ("a1 b2 a- b2", "2", 0),
             ("a1 b1 a-", "1", 0),
-            ("a1 b1 a- b-", "", 0),
+            ("a1 b1 a- b-", "1", 0),
             ("a1 a!", "1", 1),
             ("a! b1", "1", 1),
-            ("a1 A- A-", "1", 1),
+            ("a1 A- A-", "1", 0),
             // x was removed from the cluster.
-            ("x1 a-", "1", 1),
-            ("x1 a1 a-", "", 0),
+            ("x1 a-", "1", 0),
+            ("x1 a2", "2", 0),
         ] {
             let mut addon = Addon::default();
             steps.split(' ').for_each(|step| observe(&mut addon, step));

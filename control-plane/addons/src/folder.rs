@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::manifest::{MAX_BYTES, Manifest, ManifestError};
 
@@ -40,13 +41,23 @@ impl From<Result<Manifest, ManifestError>> for File {
 /// Inode, size and change time; none for a dangling link.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
+#[derive(Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub file: File,
+    pub stamp: Stamp,
+    /// Device, inode and birth time of the directory that it is in. They change when that is mounted over or replaced.
+    pub directory: Option<(u64, u64, Option<SystemTime>)>,
+}
+
+/// By their paths in the folder.
+pub type Entries = BTreeMap<String, Entry>;
+
 #[derive(Clone)]
 pub struct Folder {
     path: PathBuf,
-    /// Tells a folder from which files were deleted from a new one, as on a machine that replaces a lost master.
+    /// Tells an edited file from the copy on a new machine that replaces a lost master.
     pub id: String,
-    /// By their paths in the folder.
-    pub files: BTreeMap<String, (Stamp, File)>,
+    pub files: Entries,
 }
 
 impl Folder {
@@ -74,22 +85,37 @@ impl Folder {
                 .display()
                 .to_string();
             let stamp = stamp_of(&path);
-            let file = match before.remove(&name).filter(|(known, _)| *known == stamp) {
+            let file = match before
+                .remove(&name)
+                .filter(|known| known.stamp == stamp)
+                .map(|known| known.file)
+            {
                 _ if self.path.join(format!("{name}.skip")).exists() => File::Skipped,
                 None => File::Changing,
-                Some((_, file @ (File::Read(_) | File::Broken(_)))) => file,
+                Some(file @ (File::Read(_) | File::Broken(_))) => file,
                 Some(_) => match read(&path) {
                     read if stamp_of(&path) == stamp => read.into(),
                     _ => File::Changing,
                 },
             };
-            self.files.insert(name, (stamp, file));
+            let directory = path
+                .parent()
+                .and_then(|directory| fs::metadata(directory).ok());
+            let directory = directory.map(|found| (found.dev(), found.ino(), found.created().ok()));
+            self.files.insert(
+                name,
+                Entry {
+                    file,
+                    stamp,
+                    directory,
+                },
+            );
         }
         Ok(self)
     }
 }
 
-/// Hidden entries are editors' lock files, `.git` and the like.
+/// Hidden entries are editors' lock files, `.git` and the like. `NAME.skip` is listed as `NAME`, whether that exists or not.
 fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -98,11 +124,15 @@ fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
             continue;
         }
         let path = entry.path();
-        let extension = path.extension().unwrap_or_default();
         if path.is_dir() {
             let too_deep = || io::Error::other(format!("{} is nested too deeply", path.display()));
             files.extend(list(&path, depth.checked_sub(1).ok_or_else(too_deep)?)?);
-        } else if EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known))
+        } else if path
+            .extension()
+            .is_some_and(|extension| extension == "skip")
+        {
+            files.extend(Some(path.with_extension("")).filter(|skipped| is_manifest(skipped)));
+        } else if is_manifest(&path)
             // It may have led to a folder of manifests, which were not deleted.
             || path.is_symlink() && !path.exists()
         {
@@ -110,6 +140,13 @@ fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    EXTENSIONS
+        .iter()
+        .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 fn stamp_of(path: &Path) -> Stamp {

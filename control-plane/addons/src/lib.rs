@@ -2,14 +2,22 @@
 //!
 //! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each
 //! file (`addon`, `secrets`). Only the leader applies them (`reconcile`), so masters whose folders differ do not fight
-//! (docs/adr/0094).
+//! (docs/adr/0094). An object is deleted only if a master saw it being removed (`removals`), an add-on created it, and no data would
+//! go with it (`prune`). Any other is held back for the administrator (`held`).
 
 mod addon;
 mod folder;
+mod held;
 mod manifest;
+#[cfg(test)]
+mod model_test;
 mod objects;
+mod problems;
+mod prune;
 mod publish;
 mod reconcile;
+mod rejection;
+mod removals;
 mod secrets;
 
 use std::collections::BTreeSet;
@@ -25,6 +33,9 @@ use health::Health;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub use held::{HeldBack, held_back};
+pub use secrets::TYPE as SECRET_TYPE;
+
 /// The manifest of `--ingress-controller traefik`.
 pub const TRAEFIK: &str = include_str!("../traefik.yaml");
 
@@ -34,10 +45,12 @@ pub type Masters = BTreeSet<String>;
 /// What one master's add-ons need.
 pub struct Config {
     pub folder: PathBuf,
-    /// Manifests that flags ask for, by name. They count as files of the folder.
+    /// Manifests that flags ask for, by the flag's name with its dashes. They count as files of the folder.
     pub bundled: Vec<(&'static str, &'static str)>,
     /// This master's name.
     pub name: String,
+    /// The id of the datastore, which changes with every restore.
+    pub cluster_id: u64,
     /// Gives none while the masters are not known.
     pub masters: Box<dyn Fn() -> BoxFuture<'static, Option<Masters>> + Send + Sync>,
     /// The fence of the term, while this master leads.

@@ -1,7 +1,9 @@
 //! From the text of a file to its objects, and the compressed form in which they are stored. Pure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use api_machinery::{ObjectExt, ObjectMutExt, strict_decoding_message};
 use bytes::Bytes;
@@ -9,6 +11,8 @@ use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+
+use crate::objects::ObjectId;
 
 /// Of a file, and of its objects as JSON.
 pub const MAX_BYTES: u64 = 32 << 20;
@@ -43,12 +47,16 @@ pub enum ManifestError {
 }
 
 /// The objects of one file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The same however the file is formatted or encoded.
     pub digest: String,
     /// A JSON array, in gzip.
     pub compressed: Bytes,
+    /// With their namespaces as written.
+    pub objects: Arc<BTreeSet<ObjectId>>,
+    /// A copy that was interrupted seldom does.
+    pub ends_with_newline: bool,
 }
 
 impl Manifest {
@@ -62,6 +70,7 @@ impl Manifest {
         if objects.is_empty() {
             return Err(ManifestError::Empty);
         }
+        let ids = objects.iter().map(ObjectId::of).collect();
         let json = Value::Array(objects).to_string();
         let mut compressed = Vec::new();
         GzEncoder::new(json.as_bytes(), Compression::default()).read_to_end(&mut compressed)?;
@@ -71,6 +80,8 @@ impl Manifest {
         Ok(Self {
             digest: digest(&json),
             compressed: compressed.into(),
+            objects: Arc::new(ids),
+            ends_with_newline: text.ends_with('\n'),
         })
     }
 }
@@ -200,7 +211,11 @@ mod tests {
             format!("--- {JSON}\n---\nnull\n---\n{YAML}"),
             format!("kind: List\nitems:\n- {JSON}\n- {JSON}"),
         ] {
-            assert_eq!(Manifest::parse(&text).unwrap(), plain, "{text}");
+            assert_eq!(
+                Manifest::parse(&text).unwrap().digest,
+                plain.digest,
+                "{text}"
+            );
         }
     }
 

@@ -1,20 +1,25 @@
-//! Applies and prunes single objects of any kind.
+//! Reads, applies and deletes single objects of any kind.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
 use api_client::{Client, Verb, escape};
-use api_machinery::{ObjectExt, ObjectMutExt, PartialObject, Status, group_version};
+use api_machinery::{ObjectExt, ObjectMutExt, PartialObject, Status};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::addon::is_bundled;
+use crate::rejection;
+
 /// Names the file of an object. One without it is never pruned.
 const ANNOTATION: &str = "xebec.io/addon";
-const APPLY: &str = "fieldManager=xebec-addons&force=true&fieldValidation=Strict";
-const CRD: &str = "CustomResourceDefinition";
-/// Deleting them deletes data that no manifest brings back.
-const NEVER_PRUNED: [&str; 3] = ["Namespace", "PersistentVolume", "PersistentVolumeClaim"];
+/// `true` on an object that an add-on created. One that it adopted, or that version 0.3 applied, lacks it.
+const CREATED: &str = "xebec.io/addon-created";
+const FIELD_MANAGER: &str = "xebec-addons";
+/// The number of objects in one response of a list.
+const PAGE: usize = 50;
+pub const CRD: &str = "CustomResourceDefinition";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -31,6 +36,12 @@ pub enum ObjectError {
     /// The API's message may quote a value.
     #[error("it is invalid; `kubectl apply --server-side --dry-run=server` says why")]
     InvalidSecret,
+    #[error("{0}")]
+    Rejected(String),
+    #[error(
+        "it belongs to another installation, and was left alone; remove that installation or this flag"
+    )]
+    Foreign,
 }
 
 impl From<Status> for ObjectError {
@@ -42,14 +53,37 @@ impl From<Status> for ObjectError {
 /// The same in every version of its API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ObjectId {
-    group: String,
-    kind: String,
+    pub group: String,
+    pub kind: String,
     /// Empty if the kind has none.
-    namespace: String,
-    name: String,
+    pub namespace: String,
+    pub name: String,
 }
 
 impl ObjectId {
+    /// With the namespace as written.
+    pub fn of(object: &Value) -> Self {
+        let (group, _) = object.api_version().rsplit_once('/').unwrap_or_default();
+        Self {
+            group: group.to_owned(),
+            kind: object.kind().to_owned(),
+            namespace: object.namespace().to_owned(),
+            name: object.name().to_owned(),
+        }
+    }
+
+    /// Whether a manifest has this object. It may leave out `default`, and name a namespace for a kind that has none.
+    pub fn is_in(&self, written: &BTreeSet<Self>) -> bool {
+        written.iter().any(|other| {
+            (&self.name, &self.kind, &self.group) == (&other.name, &other.kind, &other.group)
+                && (self.namespace == other.namespace
+                    || matches!(
+                        (&*self.namespace, &*other.namespace),
+                        ("", _) | ("default", "")
+                    ))
+        })
+    }
+
     /// Objects are applied in this order, and pruned in the reverse.
     pub fn rank(&self) -> u8 {
         match self.kind.as_str() {
@@ -82,20 +116,17 @@ pub struct Object {
 }
 
 impl Object {
-    pub fn new(file: &str, mut value: Value) -> Self {
+    pub fn new(mut value: Value) -> Self {
         let api_version = value.api_version().to_owned();
-        let id = ObjectId {
-            group: api_version
-                .rsplit_once('/')
-                .unwrap_or_default()
-                .0
-                .to_owned(),
-            kind: value.kind().to_owned(),
-            namespace: value.namespace().to_owned(),
-            name: value.name().to_owned(),
-        };
+        let id = ObjectId::of(&value);
         value.remove_field(&["metadata", "namespace"]);
-        value.set(&["metadata", "annotations", ANNOTATION], file);
+        // The file may be the output of `kubectl get`.
+        for annotation in [ANNOTATION, CREATED] {
+            value
+                .map_mut(&["metadata", "annotations"])
+                .shift_remove(annotation);
+        }
+        value.sort_all_objects();
         Self {
             id,
             api_version,
@@ -106,12 +137,7 @@ impl Object {
 
     /// Whether two files say the same about it.
     pub fn equals(&self, other: &Self) -> bool {
-        let written = |object: &Self| {
-            let mut value: Value = serde_json::from_slice(&object.body).ok()?;
-            value.remove_field(&["metadata", "annotations", ANNOTATION]);
-            Some(value)
-        };
-        written(self) == written(other)
+        self.body == other.body
     }
 
     /// For an object whose kind is not served: its group may be misspelled, and its namespace is not known.
@@ -120,12 +146,13 @@ impl Object {
     }
 }
 
-pub enum Pruned {
-    Deleted,
-    /// It holds data.
-    Kept,
-    /// It is gone, or not ours.
-    Nothing,
+/// Whether a stored object belongs to an add-on, and is there to stay.
+pub fn is_managed(live: &Value) -> bool {
+    live.annotation(ANNOTATION).is_some() && !live.is_being_deleted()
+}
+
+pub fn is_created(live: &Value) -> bool {
+    live.annotation(CREATED) == Some("true")
 }
 
 pub fn resource_version(object: &[u8]) -> Result<String, Status> {
@@ -137,6 +164,31 @@ fn prefix(api_version: &str) -> String {
     match api_version.split_once('/') {
         Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),
         None => format!("/api/{}", escape(api_version)),
+    }
+}
+
+/// Where the objects of one kind are served.
+struct Resource {
+    prefix: String,
+    plural: String,
+    is_namespaced: bool,
+}
+
+impl Resource {
+    /// Corrects the namespace as kubectl does.
+    fn path(&self, id: &mut ObjectId) -> String {
+        let (prefix, plural, name) = (&self.prefix, &self.plural, escape(&id.name));
+        if !self.is_namespaced {
+            id.namespace.clear();
+            return format!("{prefix}/{plural}/{name}");
+        }
+        if id.namespace.is_empty() {
+            id.namespace = "default".into();
+        }
+        format!(
+            "{prefix}/namespaces/{}/{plural}/{name}",
+            escape(&id.namespace)
+        )
     }
 }
 
@@ -161,47 +213,55 @@ impl Api {
     }
 
     /// Null if there is nothing.
-    async fn get_json(&self, path: &str) -> Result<Value, Status> {
+    pub async fn get_json(&self, path: &str) -> Result<Value, Status> {
         match self.get(path).await {
             Err(status) if status.code == 404 => Ok(Value::Null),
             body => serde_json::from_slice(&body?).map_err(Status::internal_error),
         }
     }
 
-    /// The object's path, if its kind is served. Corrects the namespace as kubectl does.
-    async fn path(
+    async fn discover(&mut self, path: &str) -> Result<&Value, Status> {
+        if !self.discovery.contains_key(path) {
+            let document = self.get_json(path).await;
+            self.discovery.insert(path.to_owned(), document);
+        }
+        self.discovery[path].as_ref().map_err(Status::clone)
+    }
+
+    /// None if the kind is not served.
+    async fn resource(
         &mut self,
         api_version: &str,
-        id: &mut ObjectId,
-    ) -> Result<Option<String>, Status> {
-        let mut path = prefix(api_version);
-        if !self.discovery.contains_key(&path) {
-            let resources = self.get_json(&path).await;
-            self.discovery.insert(path.clone(), resources);
+        kind: &str,
+    ) -> Result<Option<Resource>, Status> {
+        let prefix = prefix(api_version);
+        let mut resources = self.discover(&prefix).await?.list(&["resources"]).iter();
+        let found = resources.find(|r| r.kind() == kind && !r.text(&["name"]).contains('/'));
+        Ok(found.map(|resource| Resource {
+            prefix,
+            plural: resource.text(&["name"]).to_owned(),
+            is_namespaced: resource.flag(&["namespaced"]),
+        }))
+    }
+
+    async fn resource_in_any_version(
+        &mut self,
+        group: &str,
+        kind: &str,
+    ) -> Result<Option<Resource>, Status> {
+        if group.is_empty() {
+            return self.resource("v1", kind).await;
         }
-        let resources = self.discovery[&path]
-            .as_ref()
-            .map_err(Status::clone)?
-            .list(&["resources"]);
-        let Some(resource) = resources
-            .iter()
-            .find(|r| r.kind() == id.kind && !r.text(&["name"]).contains('/'))
-        else {
-            return Ok(None);
-        };
-        if resource.flag(&["namespaced"]) {
-            if id.namespace.is_empty() {
-                id.namespace = "default".into();
+        let group = self
+            .discover(&format!("/apis/{}", escape(group)))
+            .await?
+            .clone();
+        for version in group.list(&["versions"]) {
+            if let Some(resource) = self.resource(version.text(&["groupVersion"]), kind).await? {
+                return Ok(Some(resource));
             }
-            path = format!("{path}/namespaces/{}", escape(&id.namespace));
-        } else {
-            id.namespace.clear();
         }
-        Ok(Some(format!(
-            "{path}/{}/{}",
-            resource.text(&["name"]),
-            escape(&id.name)
-        )))
+        Ok(None)
     }
 
     /// The path at which the object is applied.
@@ -210,50 +270,126 @@ impl Api {
         if object.id.group == "helm.cattle.io" {
             return Err(ObjectError::HelmChart);
         }
-        let path = self.path(&object.api_version, &mut object.id).await?;
-        path.ok_or_else(|| ObjectError::UnknownKind(object.api_version.clone()))
+        let resource = self.resource(&object.api_version, &object.id.kind).await?;
+        let resource =
+            resource.ok_or_else(|| ObjectError::UnknownKind(object.api_version.clone()))?;
+        Ok(resource.path(&mut object.id))
     }
 
     /// Applies it unless it is as the last apply left it. Returns whether that changed it.
-    pub async fn apply(&self, path: &str, object: &mut Object) -> Result<bool, ObjectError> {
-        let live = self
-            .get(path)
-            .await
-            .and_then(|live| resource_version(&live))
-            .ok();
-        if live.is_some() && live == object.applied {
-            return Ok(false);
-        }
-        let (path, body) = (format!("{path}?{APPLY}"), object.body.clone());
-        let applied = match self
-            .client
-            .raw(Verb::Patch, path, "application/apply-patch+yaml", body)
-            .await
-        {
-            Err(status) if object.id.kind == "Secret" && [400, 422, 500].contains(&status.code) => {
-                return Err(ObjectError::InvalidSecret);
-            }
-            applied => applied?,
+    pub async fn apply(
+        &self,
+        file: &str,
+        path: &str,
+        object: &mut Object,
+    ) -> Result<bool, ObjectError> {
+        let live: Value = match self.get(path).await {
+            Ok(live) if Some(resource_version(&live)?) == object.applied => return Ok(false),
+            Err(status) if status.code == 404 => Value::Null,
+            live => serde_json::from_slice(&live?).map_err(Status::internal_error)?,
         };
-        object.applied = Some(resource_version(&applied)?);
-        Ok(live != object.applied)
+        let is_new = live.is_null();
+        if is_bundled(file) && !is_new && live.annotation(ANNOTATION).is_none() {
+            return if object.id.kind == "Namespace" {
+                Ok(false)
+            } else {
+                Err(ObjectError::Foreign)
+            };
+        }
+        let mut body: Value =
+            serde_json::from_slice(&object.body).map_err(Status::internal_error)?;
+        if !is_new {
+            // The apply fails if somebody has replaced the object since it was read.
+            body.set(&["metadata", "uid"], live.uid());
+        }
+        let mut applied = self
+            .patch(file, path, &body, is_new || is_created(&live))
+            .await?;
+        let managers = applied.list(&["metadata", "managedFields"]);
+        if is_new
+            && managers
+                .iter()
+                .any(|entry| entry["manager"] != FIELD_MANAGER)
+        {
+            // Somebody else has created it since it was read.
+            applied = self.patch(file, path, &body, false).await?;
+        }
+        object.applied = Some(applied.resource_version().to_owned());
+        Ok(applied.resource_version() != live.resource_version())
     }
 
-    pub async fn prune(&mut self, id: &ObjectId) -> Result<Pruned, Status> {
-        let Some(path) = self.path_in_any_version(id).await? else {
-            return Ok(Pruned::Nothing);
-        };
-        let live = self.get_json(&path).await?;
-        if live.annotation(ANNOTATION).is_none() {
-            return Ok(Pruned::Nothing);
+    async fn patch(
+        &self,
+        file: &str,
+        path: &str,
+        written: &Value,
+        is_created: bool,
+    ) -> Result<Value, ObjectError> {
+        let mut body = written.clone();
+        body.set(&["metadata", "annotations", ANNOTATION], file);
+        if is_created {
+            body.set(&["metadata", "annotations", CREATED], "true");
         }
-        if NEVER_PRUNED.contains(&id.kind.as_str())
-            || id.kind == CRD && self.has_objects(&live).await?
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict");
+        match self
+            .client
+            .raw(
+                Verb::Patch,
+                path,
+                "application/apply-patch+yaml",
+                body.to_string().into(),
+            )
+            .await
         {
-            return Ok(Pruned::Kept);
+            Ok(applied) => Ok(serde_json::from_slice(&applied).map_err(Status::internal_error)?),
+            Err(status) if written.kind() == "Secret" && [400, 422, 500].contains(&status.code) => {
+                Err(ObjectError::InvalidSecret)
+            }
+            Err(status) => Err(ObjectError::Rejected(rejection::describe(&status, written))),
         }
-        let options =
-            json!({"propagationPolicy": "Background", "preconditions": {"uid": live.uid()}});
+    }
+
+    /// The path and the stored object, if it exists.
+    pub async fn find(&mut self, id: &ObjectId) -> Result<Option<(String, Value)>, Status> {
+        let Some(resource) = self.resource_in_any_version(&id.group, &id.kind).await? else {
+            return Ok(None);
+        };
+        let path = resource.path(&mut id.clone());
+        let live = match self.get_json(&path).await {
+            // An ownerReference may have an invalid name, or a kind that cannot be read.
+            Err(status) if [400, 405].contains(&status.code) => Value::Null,
+            live => live?,
+        };
+        Ok((!live.is_null()).then_some((path, live)))
+    }
+
+    /// Visits the objects of a kind in all namespaces.
+    pub async fn for_each(
+        &mut self,
+        group: &str,
+        kind: &str,
+        mut visit: impl FnMut(&Value),
+    ) -> Result<(), Status> {
+        let Some(Resource { prefix, plural, .. }) =
+            self.resource_in_any_version(group, kind).await?
+        else {
+            return Ok(());
+        };
+        let mut token = String::new();
+        loop {
+            let page = self
+                .get_json(&format!("{prefix}/{plural}?limit={PAGE}&continue={token}"))
+                .await?;
+            page.list(&["items"]).iter().for_each(&mut visit);
+            token = escape(page.text(&["metadata", "continue"])).into_owned();
+            if token.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub async fn delete(&self, path: String, uid: &str) -> Result<(), Status> {
+        let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": uid}});
         self.client
             .raw(
                 Verb::Delete,
@@ -261,47 +397,7 @@ impl Api {
                 "application/json",
                 options.to_string().into(),
             )
-            .await?;
-        Ok(Pruned::Deleted)
-    }
-
-    async fn path_in_any_version(&mut self, id: &ObjectId) -> Result<Option<String>, Status> {
-        if id.group.is_empty() {
-            return self.path("v1", &mut id.clone()).await;
-        }
-        let group = self
-            .get_json(&format!("/apis/{}", escape(&id.group)))
-            .await?;
-        for version in group.list(&["versions"]) {
-            if let Some(path) = self
-                .path(version.text(&["groupVersion"]), &mut id.clone())
-                .await?
-            {
-                return Ok(Some(path));
-            }
-        }
-        Ok(None)
-    }
-
-    /// True unless an empty list was seen.
-    async fn has_objects(&self, crd: &Value) -> Result<bool, Status> {
-        let Some(version) = crd
-            .list(&["spec", "versions"])
-            .iter()
-            .find(|version| version.flag(&["served"]))
-        else {
-            return Ok(true);
-        };
-        let prefix = prefix(&group_version(
-            crd.text(&["spec", "group"]),
-            version.text(&["name"]),
-        ));
-        let list = self
-            .get_json(&format!(
-                "{prefix}/{}?limit=1",
-                crd.text(&["spec", "names", "plural"])
-            ))
-            .await?;
-        Ok(list.is_null() || !list.list(&["items"]).is_empty())
+            .await
+            .map(drop)
     }
 }

@@ -9,9 +9,10 @@ use api_machinery::Status;
 use tokio::task::spawn_blocking;
 
 use crate::Config;
-use crate::addon::Addon;
+use crate::addon::{Addon, Observer};
 use crate::folder::{File, Folder};
 use crate::manifest::Manifest;
+use crate::removals::Removals;
 use crate::secrets::{self, Addons, Stored};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,23 +34,29 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
         .iter()
         .map(|(name, text)| (*name, Manifest::parse(text).into()))
         .collect();
-    let mut last = None;
+    let (mut last, mut removals) = (None, Removals::default());
     loop {
         match scan(config, last.clone()).await {
             Ok(folder) => {
+                removals.observe(&folder.files);
                 let mut files: BTreeMap<_, _> = folder
                     .files
                     .iter()
-                    .map(|(name, (_, file))| (name.as_str(), file))
+                    .map(|(name, entry)| (name.as_str(), &entry.file))
                     .collect();
                 files.extend(bundled.iter().map(|(name, file)| (*name, file)));
                 let addons = stored.borrow().clone();
                 if let Some(addons) = addons {
-                    check.record(&publish(config, client, &folder.id, &files, addons).await);
+                    check.record(
+                        &publish(config, client, &folder.id, &files, &mut removals, addons).await,
+                    );
                 }
                 last = Some(folder);
             }
-            Err(error) => check.fail(format!("cannot read {}: {error}", config.folder.display())),
+            Err(error) => {
+                removals = Removals::default();
+                check.fail(format!("cannot read {}: {error}", config.folder.display()));
+            }
         }
         tokio::time::sleep(SCAN_INTERVAL).await;
     }
@@ -65,6 +72,7 @@ async fn publish(
     client: &Client,
     folder: &str,
     files: &BTreeMap<&str, &File>,
+    removals: &mut Removals,
     mut addons: Addons,
 ) -> Result<(), SaveError> {
     for file in files.keys() {
@@ -76,15 +84,25 @@ async fn publish(
     let Some(masters) = (config.masters)().await else {
         return Ok(());
     };
+    let observer = Observer {
+        master: &config.name,
+        folder,
+        cluster_id: config.cluster_id,
+        masters: &masters,
+    };
     // A file that is gone may have been renamed, so deletions wait until all others are stored.
     let mut addons: Vec<Addon> = addons.into_values().collect();
     addons.sort_by_key(|addon| !files.contains_key(addon.file.as_str()));
-    let mut is_complete = !files.values().any(|file| **file == File::Changing);
+    let mut is_complete = removals.is_settled();
     let mut outcome = Ok(());
     for before in addons {
         let (mut addon, file) = (before.clone(), files.get(before.file.as_str()).copied());
-        if file.is_some() || is_complete {
-            addon.observe(&config.name, folder, file, &masters);
+        if file.is_none() && !is_complete {
+            continue;
+        }
+        addon.observe(&observer, file);
+        if let Some(removed) = removals.confirmed.get(&addon.file) {
+            addon.confirm_removal(removed, config.cluster_id);
         }
         if addon != before
             && let Err(status) = secrets::save(client, &mut addon).await
@@ -96,6 +114,8 @@ async fn publish(
                     status,
                 });
             }
+        } else {
+            removals.confirmed.remove(&addon.file);
         }
     }
     outcome

@@ -1,7 +1,6 @@
 //! On the leader: makes the cluster's objects match the stored add-ons, and reports what it cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::time::Duration;
 
 use api_client::{Client, EventRecorder, EventType};
@@ -9,18 +8,16 @@ use health::Check;
 use tokio::time::{Instant, timeout};
 
 use crate::addon::Addon;
-use crate::objects::{Api, Object, ObjectId, Pruned};
+use crate::objects::{Api, Object, ObjectId, is_managed};
+use crate::problems::{Problems, RETRY, abridged};
+use crate::prune::{Pruned, Pruner};
 use crate::secrets::{self, Addons, Stored};
 use crate::{Config, manifest};
 
 /// How often objects are compared with what was applied.
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
-/// A problem is retried and reported after this: a new CRD takes a moment to be served.
-const RETRY: Duration = Duration::from_secs(2);
 /// No manifest has changed for this long before anything is pruned: an object may be on its way to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
-/// Problems in the health check; all are Events.
-const MAX_SHOWN: usize = 5;
 const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
 
 pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
@@ -31,7 +28,7 @@ pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
         let fence = leadership.borrow_and_update().clone();
         let leads = fence.is_some();
         tokio::select! {
-            () = lead(client.fenced(fence), &mut stored, &check), if leads => {}
+            () = lead(client.fenced(fence), config.cluster_id, &mut stored, &check), if leads => {}
             changed = leadership.changed() => if changed.is_err() {
                 return;
             },
@@ -39,10 +36,11 @@ pub async fn run(config: &Config, client: &Client, mut stored: Stored) {
     }
 }
 
-async fn lead(client: Client, stored: &mut Stored, check: &Check) {
+async fn lead(client: Client, cluster_id: u64, stored: &mut Stored, check: &Check) {
     let mut reconciler = Reconciler {
         events: EventRecorder::start(client.clone(), "xebec-addons"),
         client,
+        cluster_id,
         files: BTreeMap::new(),
         changed: Instant::now(),
         problems: Problems::default(),
@@ -53,16 +51,21 @@ async fn lead(client: Client, stored: &mut Stored, check: &Check) {
             reconciler.reconcile(addons, stored).await;
         }
         let has_new = reconciler.problems.report(&reconciler.events, check);
-        let _ = timeout(
-            if has_new { RETRY } else { HEAL_INTERVAL },
-            stored.changed(),
-        )
-        .await;
+        let until_settled = PRUNE_DELAY
+            .checked_sub(reconciler.changed.elapsed())
+            .filter(|left| !left.is_zero());
+        let pause = if has_new {
+            RETRY
+        } else {
+            until_settled.unwrap_or(HEAL_INTERVAL)
+        };
+        let _ = timeout(pause, stored.changed()).await;
     }
 }
 
 struct Reconciler {
     client: Client,
+    cluster_id: u64,
     events: EventRecorder,
     files: Files,
     /// When a manifest last changed.
@@ -89,12 +92,12 @@ impl Reconciler {
                 wanted.extend(addon.inventory.clone());
                 continue;
             }
-            let (mut own, mut inventory) = (Vec::new(), addon.inventory.clone());
+            let (mut own, mut ids) = (Vec::new(), Vec::new());
             for object in objects {
                 match api.locate(object).await {
                     Ok(path) => {
                         wanted.insert(object.id.clone());
-                        inventory.insert(object.id.clone());
+                        ids.push(object.id.clone());
                         own.push((file.as_str(), path, object));
                     }
                     Err(error) => {
@@ -104,11 +107,15 @@ impl Reconciler {
                 }
             }
             // First, so that the next leader knows all that it may have to prune.
-            if self.save(addon, inventory).await {
+            if self
+                .update(addon, |addon| addon.inventory.extend(ids))
+                .await
+            {
                 located.extend(own);
             }
         }
         self.apply(&api, located).await;
+        self.forget_released(&mut api, &mut addons, &wanted).await;
         let is_settled =
             self.changed.elapsed() >= PRUNE_DELAY && !stored.has_changed().unwrap_or(true);
         if is_settled && !addons.iter().any(Addon::is_broken) {
@@ -133,19 +140,23 @@ impl Reconciler {
             file,
             digest,
             manifest,
+            sources,
             ..
         } in addons
         {
+            // The stored copy of a file that no master has is kept for the administrator, and not applied.
+            let (digest, manifest) = if sources.is_empty() {
+                ("", &[][..])
+            } else {
+                (&**digest, &**manifest)
+            };
             let known = self.files.remove(file).filter(|(known, _)| known == digest);
             let loaded = known.unwrap_or_else(|| {
                 self.changed = Instant::now();
                 match manifest::decompress(manifest) {
                     Ok(values) => (
-                        digest.clone(),
-                        values
-                            .into_iter()
-                            .map(|value| Object::new(file, value))
-                            .collect(),
+                        digest.to_owned(),
+                        values.into_iter().map(Object::new).collect(),
                     ),
                     Err(error) => {
                         let secret = secrets::name(file);
@@ -175,7 +186,7 @@ impl Reconciler {
                 }
                 continue;
             }
-            match api.apply(&path, object).await {
+            match api.apply(file, &path, object).await {
                 Ok(true) => changed.entry(file).or_default().push(id.to_string()),
                 Ok(false) => {}
                 Err(error) => self.problems.add(file, format!("{id}: {error}")),
@@ -198,37 +209,76 @@ impl Reconciler {
         addons: &mut [Addon],
         is_wanted: &(dyn Fn(&ObjectId) -> bool + Sync),
     ) {
-        let mut addons: Vec<_> = addons
-            .iter_mut()
-            .filter(|addon| !self.problems.has(&addon.file))
-            .collect();
         let mut unwanted = Vec::new();
-        for addon in &addons {
-            let ids = addon.inventory.iter().filter(|id| !is_wanted(id));
-            unwanted.extend(ids.map(|id| (id.rank(), id.clone(), addon.file.clone())));
+        for (at, addon) in addons
+            .iter()
+            .enumerate()
+            .filter(|(_, addon)| !self.problems.has(&addon.file))
+        {
+            for id in addon.inventory.iter().filter(|id| !is_wanted(id)) {
+                // An object that several files had must have been removed from each.
+                let is_confirmed = addons.iter().all(|other| {
+                    !other.has(id)
+                        || other.is_removal_confirmed(id, self.cluster_id)
+                            && !self.problems.has(&other.file)
+                });
+                unwanted.push((id.rank(), id.clone(), at, is_confirmed));
+            }
         }
         unwanted.sort();
-        let mut pruned = BTreeSet::new();
-        while let Some((_, id, file)) = unwanted.pop() {
-            match api.prune(&id).await {
-                Ok(Pruned::Deleted) => self.record(&file, "Pruned", format!("deleted {id}")),
-                Ok(Pruned::Kept) => self.record(
-                    &file,
-                    "PruneSkipped",
-                    format!("kept {id}, which may hold data; delete it with kubectl"),
-                ),
+        let (mut pruner, mut updated) = (Pruner::new(api), addons.to_vec());
+        while let Some((_, id, at, is_confirmed)) = unwanted.pop() {
+            let Addon {
+                file,
+                held,
+                inventory,
+                ..
+            } = &mut updated[at];
+            match pruner.prune(&id, is_confirmed).await {
+                Ok(Pruned::Deleted) => self.record(file, "Pruned", format!("deleted {id}")),
+                Ok(Pruned::Held(reason)) => {
+                    self.record(
+                        file,
+                        "PruneSkipped",
+                        format!("kept {id}: {}; see `xebec status`", reason.text()),
+                    );
+                    held.insert((id.clone(), reason));
+                }
                 Ok(Pruned::Nothing) => {}
                 Err(status) => {
                     self.problems
-                        .add(&file, format!("cannot delete {id}: {}", status.message));
+                        .add(file, format!("cannot delete {id}: {}", status.message));
                     continue;
                 }
             }
-            pruned.insert(id);
+            inventory.remove(&id);
         }
-        for addon in &mut addons {
-            let inventory = &addon.inventory - &pruned;
-            self.save(addon, inventory).await;
+        for (addon, mut updated) in addons.iter_mut().zip(updated) {
+            if !self.problems.has(&addon.file) && !addon.awaits_another_copy() {
+                updated.removed.clear();
+            }
+            self.update(addon, |addon| *addon = updated).await;
+        }
+    }
+
+    /// An object is no longer held back once it is deleted, has lost its annotation, or is in a file again.
+    async fn forget_released(
+        &mut self,
+        api: &mut Api,
+        addons: &mut [Addon],
+        wanted: &BTreeSet<ObjectId>,
+    ) {
+        for addon in addons {
+            let mut held = BTreeSet::new();
+            for (id, reason) in addon.held.iter().filter(|(id, _)| !wanted.contains(id)) {
+                let found = api.find(id).await;
+                if found.map_or(true, |found| {
+                    found.is_some_and(|(_, live)| is_managed(&live))
+                }) {
+                    held.insert((id.clone(), *reason));
+                }
+            }
+            self.update(addon, |addon| addon.held = held).await;
         }
     }
 
@@ -248,16 +298,18 @@ impl Reconciler {
             };
             let mut inventory = addons[at].inventory.clone();
             inventory.retain(|id| own.contains(id) || count(id) == 1);
-            self.save(&mut addons[at], inventory).await;
+            self.update(&mut addons[at], |addon| addon.inventory = inventory)
+                .await;
         }
     }
 
-    /// Whether the add-on has this inventory now.
-    async fn save(&mut self, addon: &mut Addon, inventory: BTreeSet<ObjectId>) -> bool {
-        if inventory == addon.inventory {
+    /// Returns whether the change is stored.
+    async fn update(&mut self, addon: &mut Addon, change: impl FnOnce(&mut Addon)) -> bool {
+        let before = addon.clone();
+        change(addon);
+        if *addon == before {
             return true;
         }
-        addon.inventory = inventory;
         let saved = secrets::save(&self.client, addon).await;
         saved
             .map_err(|status| self.problems.add(&addon.file, status.message))
@@ -272,65 +324,5 @@ impl Reconciler {
             reason,
             format!("{file}: {message}"),
         );
-    }
-}
-
-/// Each is a file and a message.
-#[derive(Default)]
-struct Problems {
-    /// Of this round.
-    found: BTreeSet<(String, String)>,
-    /// Since when each file has had some.
-    since: BTreeMap<String, Instant>,
-    reported: BTreeSet<(String, String)>,
-}
-
-impl Problems {
-    fn add(&mut self, file: &str, problem: impl Display) {
-        let message = format!("{file}: {problem}").replace('\n', " ");
-        self.found.insert((file.to_owned(), message));
-    }
-
-    fn has(&self, file: &str) -> bool {
-        self.found.iter().any(|(found, _)| found == file)
-    }
-
-    /// Ends a round. Returns whether some are too new to be reported.
-    fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
-        let found = std::mem::take(&mut self.found);
-        let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);
-        self.since = found
-            .iter()
-            .map(|(file, _)| (file.clone(), since(file)))
-            .collect();
-        let (lasting, new): (BTreeSet<_>, _) = found
-            .into_iter()
-            .partition(|(file, _)| self.since[file].elapsed() >= RETRY);
-        for (file, message) in lasting.difference(&self.reported) {
-            events.record_about(
-                secrets::reference(file),
-                EventType::Warning,
-                "ApplyFailed",
-                message,
-            );
-        }
-        let messages: Vec<_> = lasting.iter().map(|(_, message)| message.clone()).collect();
-        match messages.is_empty() {
-            true => check.pass(),
-            false => check.fail(abridged(&messages, " | ")),
-        }
-        self.reported = lasting;
-        !new.is_empty()
-    }
-}
-
-fn abridged(all: &[String], separator: &str) -> String {
-    match all.split_at(all.len().min(MAX_SHOWN)) {
-        (shown, []) => shown.join(separator),
-        (shown, rest) => format!(
-            "{}{separator}and {} more",
-            shown.join(separator),
-            rest.len()
-        ),
     }
 }

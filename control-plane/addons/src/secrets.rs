@@ -14,7 +14,8 @@ use crate::addon::Addon;
 use crate::manifest::digest;
 
 const NAMESPACE: &str = "kube-system";
-const TYPE: &str = "xebec.io/addon";
+/// The type of the Secrets that store add-ons.
+pub const TYPE: &str = "xebec.io/addon";
 const PREFIX: &str = "addon-";
 /// Characters of a file's name in that of its Secret.
 const MAX_NAME: usize = 40;
@@ -74,7 +75,7 @@ fn own_name(secret: &[u8]) -> Option<String> {
         .then(|| String::from(&*meta.name))
 }
 
-fn decode(secret: &[u8]) -> Option<Addon> {
+pub fn decode(secret: &[u8]) -> Option<Addon> {
     let secret: Value = serde_json::from_slice(secret).ok()?;
     let data = |key: &str| BASE64_STANDARD.decode(secret.text(&["data", key])).ok();
     let addon = Addon {

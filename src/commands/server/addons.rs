@@ -19,6 +19,7 @@ pub(super) fn start(
         folder: args.data_dir.join("server/manifests"),
         bundled: args.addons.manifests(),
         name: identified.node_name.clone(),
+        cluster_id: store.status().cluster_id,
         masters: Box::new(move || names(store.clone()).boxed()),
         leadership,
         backend: control_plane.backend(),

@@ -108,17 +108,10 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
 
     let own = "{\"apiVersion\": \"sea.example/v1\", \"kind\": \"Boat\", \"metadata\": {\"name\": \"own\"}, \"masts\": 2}";
     kubectl.run_with("create --validate=false -f -", own)?;
-    cluster.kill()?;
-    for file in ["My maps.YML", "boats.yaml", "chart.yaml", "off.yaml"] {
+    fs::write(folder.join("moved.yaml"), &all[2])?;
+    for file in ["My maps.YML", "boats.yaml"] {
         fs::remove_file(folder.join(file))?;
     }
-    fs::write(folder.join("moved.yaml"), &all[2])?;
-    cluster.spawn()?;
-    prints(
-        &kubectl,
-        "get secrets -n kube-system -o jsonpath={.items[*].type}",
-        "xebec.io/addon",
-    )?;
     prints(&kubectl, VALUES, "cä")?;
     prints(&kubectl, MASTS, "2")?;
     has_event(&kubectl, "kept CustomResourceDefinition")?;
@@ -134,7 +127,50 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
     cluster.spawn()?;
     has_problem(&kubectl, "moved.yaml: no master has it")?;
     ensure!(uid()? == first);
-    Ok(())
+    delete_held_objects(&kubectl, 3)?;
+    prints(&kubectl, "get secrets -n kube-system -o name", "")
+}
+
+/// Runs the commands that `xebec status` shows.
+fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
+    let printed =
+        xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
+    let commands = Vec::from_iter(
+        printed
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("kubectl ")),
+    );
+    ensure!(commands.len() == expected, "{printed}");
+    commands
+        .iter()
+        .try_for_each(|command| kubectl.run(command).map(drop))
+}
+
+#[test]
+fn the_ingress_flag_leaves_another_traefik_alone() -> Result<()> {
+    let mut cluster = Cluster::control_plane()?;
+    let kubectl = cluster.kubectl()?;
+    let class = "apiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\nspec: {controller: traefik.io/ingress-controller}";
+    let version = kubectl.run_with("create -f - -o jsonpath={.metadata.resourceVersion}", class)?;
+    cluster.stop()?;
+    cluster
+        .arguments
+        .push("--ingress-controller=traefik".into());
+    cluster.spawn()?;
+    has_problem(
+        &kubectl,
+        "IngressClass traefik: it belongs to another installation",
+    )?;
+    cluster.stop()?;
+    cluster.arguments.pop();
+    cluster.spawn()?;
+    has_event(&kubectl, "kept Namespace traefik")?;
+    prints(&kubectl, "get deployments -n traefik -o name", "")?;
+    prints(
+        &kubectl,
+        "get ingressclass traefik -o jsonpath={.metadata.resourceVersion}",
+        &version,
+    )
 }
 
 /// Healing applies again and again. A default inside an atomic struct, here `fieldRef`, must not count as a change.
@@ -171,6 +207,8 @@ fn masters_whose_folders_differ_do_not_fight() -> Result<()> {
     };
     let (first_file, mut first) = start(10, &[])?;
     let kubectl = first.kubectl()?;
+    // A folder that becomes empty prunes nothing.
+    fs::write(first_file.with_file_name("boats.yaml"), BOATS)?;
     fs::write(&first_file, config_map("a", "first"))?;
     prints(&kubectl, VALUES, "first")?;
     let version = || {

@@ -1,0 +1,66 @@
+//! Objects that have left their manifest and are not pruned, and what `xebec status` shows of them. Pure.
+
+use serde::{Deserialize, Serialize};
+
+use crate::objects::ObjectId;
+use crate::secrets;
+
+/// Why an object is not pruned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Reason {
+    Adopted,
+    HoldsData,
+    OwnsData,
+    Finalizer,
+    /// Also stands for the reasons of later versions.
+    #[serde(other)]
+    Unconfirmed,
+}
+
+impl Reason {
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Adopted => "the add-on is not known to have created it, or Helm manages it",
+            Self::HoldsData => "it may hold data",
+            Self::OwnsData => "it owns a volume claim or other data",
+            Self::Finalizer => "its finalizer may delete data",
+            Self::Unconfirmed => "its file may be missing or incomplete by accident",
+        }
+    }
+}
+
+/// An object that only an administrator deletes.
+#[derive(Debug, Serialize)]
+pub struct HeldBack {
+    pub file: String,
+    pub object: String,
+    pub reason: &'static str,
+    /// The shell command that deletes it.
+    pub command: String,
+}
+
+/// What is held back of the add-on in this Secret, which is JSON.
+pub fn held_back(secret: &[u8]) -> Vec<HeldBack> {
+    let addon = secrets::decode(secret).unwrap_or_default();
+    let shown = addon.held.iter().map(|(id, reason)| HeldBack {
+        file: addon.file.clone(),
+        object: id.to_string(),
+        reason: reason.text(),
+        command: delete_command(id),
+    });
+    shown.collect()
+}
+
+fn delete_command(id: &ObjectId) -> String {
+    let resource = format!("{}.{}", id.kind, id.group);
+    let mut object = format!("{}/{}", resource.trim_end_matches('.'), id.name);
+    // The name of a role may contain almost any character.
+    if object.contains(|c: char| !c.is_ascii_alphanumeric() && !"-./:_".contains(c)) {
+        object = format!("'{}'", object.replace('\'', r"'\''"));
+    }
+    match id.namespace.as_str() {
+        "" => format!("kubectl delete {object}"),
+        namespace => format!("kubectl delete -n {namespace} {object}"),
+    }
+}

@@ -1,0 +1,149 @@
+//! A real API server and the add-ons of two masters, in one process. Only the first master has files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use api_client::{Client, User, Verb};
+use api_machinery::ObjectExt;
+use api_server::{
+    ApiServer, KeyRange, MemoryStore, Op, SecurityConfig, SecurityParts, Settings, Store, Txn,
+};
+use bytes::Bytes;
+use futures::FutureExt;
+use pki::{Pki, PkiConfig};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+const MASTERS: [&str; 2] = ["a", "b"];
+
+pub struct Cluster {
+    id: u64,
+    store: MemoryStore,
+    server: ApiServer,
+    running: CancellationToken,
+    leaderships: [watch::Sender<Option<Bytes>>; 2],
+}
+
+impl Cluster {
+    /// The API server on a snapshot; the add-ons do not run yet.
+    pub async fn restore(directory: &Path, snapshot: Txn) -> Self {
+        let certificates = PkiConfig {
+            node_name: "master".into(),
+            advertise_address: [127, 0, 0, 1].into(),
+            service_address: [10, 43, 0, 1].into(),
+            cluster_domain: "cluster.local".into(),
+            tls_sans: Vec::new(),
+        };
+        let security = SecurityConfig {
+            cluster_domain: "cluster.local".into(),
+            server_url: "https://127.0.0.1:6443".into(),
+            options: Default::default(),
+            default_tolerations: Default::default(),
+        };
+        let parts = SecurityParts::new(
+            &Pki::load_or_create(directory, &certificates).unwrap(),
+            security,
+        )
+        .unwrap();
+        let config = api_server::Config {
+            listen: None,
+            tls: None,
+            kubelet_tls: None,
+            encryption_key: None,
+            audit: None,
+            settings: Settings {
+                inflight: Default::default(),
+                advertise_address: "127.0.0.1:6443".parse().unwrap(),
+                service_cidr: ([10, 43, 0, 0].into(), 16),
+                service_ranges: Default::default(),
+                version: "v1.36.0".into(),
+                commit: String::new(),
+            },
+            extensions: Vec::new(),
+            health: Default::default(),
+            documents: Vec::new(),
+            security: Box::new(|inside| parts.build(inside)),
+        };
+        let store = MemoryStore::default();
+        store.txn(snapshot).await.unwrap();
+        Self {
+            id: rand::random(),
+            server: ApiServer::start(config, Arc::new(store.clone()))
+                .await
+                .unwrap(),
+            store,
+            running: CancellationToken::new(),
+            leaderships: Default::default(),
+        }
+    }
+
+    pub async fn snapshot(&self) -> Txn {
+        let entries = self
+            .store
+            .range(KeyRange::prefix(b"/"), 0, 0)
+            .await
+            .unwrap()
+            .entries;
+        let puts = entries.into_iter().map(|entry| Op::Put {
+            key: entry.key,
+            value: entry.value,
+            lease: 0,
+        });
+        Txn {
+            then: puts.collect(),
+            ..Txn::default()
+        }
+    }
+
+    pub fn restart_addons(&mut self, directory: &Path) {
+        std::mem::take(&mut self.running).cancel();
+        for (name, leadership) in MASTERS.into_iter().zip(&self.leaderships) {
+            let config = crate::Config {
+                folder: directory.join(name),
+                bundled: Vec::new(),
+                name: name.into(),
+                cluster_id: self.id,
+                masters: Box::new(|| async { Some(MASTERS.map(String::from).into()) }.boxed()),
+                leadership: leadership.subscribe(),
+                backend: self.server.backend(),
+                health: Default::default(),
+            };
+            tokio::spawn(crate::run(config, self.running.clone()));
+        }
+    }
+
+    pub fn elect(&self, leader: usize) {
+        for (at, leadership) in self.leaderships.iter().enumerate() {
+            leadership.send_replace((at == leader).then(Bytes::new));
+        }
+    }
+
+    pub async fn stop(&self) {
+        self.running.cancel();
+        self.server.shutdown().await;
+    }
+
+    /// The path is below `/api/v1/namespaces`.
+    pub async fn call(&self, verb: Verb, path: &str, body: Value) -> Value {
+        let user = User {
+            name: "admin".into(),
+            groups: vec!["system:masters".into()],
+        };
+        let client = Client::new(self.server.backend(), Arc::new(user));
+        let response = client.raw(
+            verb,
+            format!("/api/v1/namespaces/{path}"),
+            "application/json",
+            body.to_string().into(),
+        );
+        serde_json::from_slice(&response.await.unwrap()).unwrap()
+    }
+
+    pub async fn list(&self, path: &str) -> Vec<Value> {
+        self.call(Verb::Get, path, Value::Null)
+            .await
+            .list(&["items"])
+            .to_vec()
+    }
+}

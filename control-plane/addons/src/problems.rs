@@ -1,0 +1,76 @@
+//! Reports the problems of add-ons that last, as Events and in a health check.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::time::Duration;
+
+use api_client::{EventRecorder, EventType};
+use health::Check;
+use tokio::time::Instant;
+
+use crate::secrets;
+
+/// A problem is retried and reported after this: a new CRD takes a moment to be served.
+pub const RETRY: Duration = Duration::from_secs(2);
+/// Problems in the health check; all are Events.
+const MAX_SHOWN: usize = 5;
+
+/// Each is a file and a message.
+#[derive(Default)]
+pub struct Problems {
+    /// Of this round.
+    found: BTreeSet<(String, String)>,
+    /// Since when each file has had some.
+    since: BTreeMap<String, Instant>,
+    reported: BTreeSet<(String, String)>,
+}
+
+impl Problems {
+    pub fn add(&mut self, file: &str, problem: impl Display) {
+        let message = format!("{file}: {problem}").replace('\n', " ");
+        self.found.insert((file.to_owned(), message));
+    }
+
+    pub fn has(&self, file: &str) -> bool {
+        self.found.iter().any(|(found, _)| found == file)
+    }
+
+    /// Ends a round. Returns whether some are too new to be reported.
+    pub fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
+        let found = std::mem::take(&mut self.found);
+        let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);
+        self.since = found
+            .iter()
+            .map(|(file, _)| (file.clone(), since(file)))
+            .collect();
+        let (lasting, new): (BTreeSet<_>, _) = found
+            .into_iter()
+            .partition(|(file, _)| self.since[file].elapsed() >= RETRY);
+        for (file, message) in lasting.difference(&self.reported) {
+            events.record_about(
+                secrets::reference(file),
+                EventType::Warning,
+                "ApplyFailed",
+                message,
+            );
+        }
+        let messages: Vec<_> = lasting.iter().map(|(_, message)| message.clone()).collect();
+        match messages.is_empty() {
+            true => check.pass(),
+            false => check.fail(abridged(&messages, " | ")),
+        }
+        self.reported = lasting;
+        !new.is_empty()
+    }
+}
+
+pub fn abridged(all: &[String], separator: &str) -> String {
+    match all.split_at(all.len().min(MAX_SHOWN)) {
+        (shown, []) => shown.join(separator),
+        (shown, rest) => format!(
+            "{}{separator}and {} more",
+            shown.join(separator),
+            rest.len()
+        ),
+    }
+}

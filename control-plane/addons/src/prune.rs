@@ -1,0 +1,136 @@
+//! Deletes an object that has left its manifest, unless somebody else created it or data would go with it.
+
+use std::collections::BTreeSet;
+
+use api_machinery::{ObjectExt, Status, group_version};
+use serde_json::Value;
+
+use crate::held::Reason;
+use crate::objects::{Api, CRD, ObjectId, is_created, is_managed};
+
+/// The groups and kinds whose deletion loses data that no manifest brings back.
+const DATA: [(&str, &str); 5] = [
+    ("", "Namespace"),
+    ("", "PersistentVolume"),
+    ("", "PersistentVolumeClaim"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
+];
+
+pub enum Pruned {
+    Deleted,
+    Held(Reason),
+    /// It is gone, or belongs to no add-on.
+    Nothing,
+}
+
+/// Prunes the objects of one round.
+pub struct Pruner<'a> {
+    api: &'a mut Api,
+    /// The uids of all direct and indirect owners of data, once an object has needed them.
+    owners: Option<BTreeSet<String>>,
+}
+
+impl<'a> Pruner<'a> {
+    pub fn new(api: &'a mut Api) -> Self {
+        Self { api, owners: None }
+    }
+
+    /// `is_confirmed` says that a master saw the object being removed from its file.
+    pub async fn prune(&mut self, id: &ObjectId, is_confirmed: bool) -> Result<Pruned, Status> {
+        let Some((path, live)) = self
+            .api
+            .find(id)
+            .await?
+            .filter(|(_, live)| is_managed(live))
+        else {
+            return Ok(Pruned::Nothing);
+        };
+        // Data come first: whoever reads the reason is about to delete the object by hand.
+        let reason = if DATA.contains(&(&id.group, &id.kind))
+            || id.kind == CRD && self.has_objects(&live).await?
+        {
+            Reason::HoldsData
+        } else if deletes_its_claims(&live) || self.owns_data(&live).await? {
+            Reason::OwnsData
+        } else if id.group.contains('.')
+            && !id.group.ends_with(".k8s.io")
+            && live.finalizers().next().is_some()
+        {
+            Reason::Finalizer
+        } else if !is_created(&live) || live.annotation("meta.helm.sh/release-name").is_some() {
+            Reason::Adopted
+        } else if !is_confirmed {
+            Reason::Unconfirmed
+        } else {
+            self.api.delete(path, live.uid()).await?;
+            return Ok(Pruned::Deleted);
+        };
+        Ok(Pruned::Held(reason))
+    }
+
+    async fn owns_data(&mut self, object: &Value) -> Result<bool, Status> {
+        let owners = match self.owners.take() {
+            Some(owners) => owners,
+            None => self.owners_of_data().await?,
+        };
+        Ok(self.owners.insert(owners).contains(object.uid()))
+    }
+
+    /// Follows ownerReferences upwards; the garbage collector follows them downwards.
+    async fn owners_of_data(&mut self) -> Result<BTreeSet<String>, Status> {
+        let (mut open, mut found) = (Vec::new(), BTreeSet::new());
+        for (group, kind) in DATA.into_iter().chain([("apiextensions.k8s.io", CRD)]) {
+            self.api
+                .for_each(group, kind, |object| open.extend(owners(object)))
+                .await?;
+        }
+        // A reference with the right uid and a wrong name must not hide the real owner's own owners.
+        let mut visited = BTreeSet::new();
+        while let Some((uid, id)) = open.pop() {
+            found.insert(uid);
+            if visited.insert(id.clone())
+                && let Some((_, owner)) = self.api.find(&id).await?
+            {
+                open.extend(owners(&owner));
+            }
+        }
+        Ok(found)
+    }
+
+    /// True unless an empty list was seen.
+    async fn has_objects(&self, crd: &Value) -> Result<bool, Status> {
+        let mut versions = crd.list(&["spec", "versions"]).iter();
+        let Some(version) = versions.find(|version| version.flag(&["served"])) else {
+            return Ok(true);
+        };
+        let api_version = group_version(crd.text(&["spec", "group"]), version.text(&["name"]));
+        let path = format!(
+            "/apis/{api_version}/{}?limit=1",
+            crd.text(&["spec", "names", "plural"])
+        );
+        let list = self.api.get_json(&path).await?;
+        Ok(list.is_null() || !list.list(&["items"]).is_empty())
+    }
+}
+
+/// The controller of such a StatefulSet may add the ownerReferences at any moment.
+fn deletes_its_claims(object: &Value) -> bool {
+    object.text(&[
+        "spec",
+        "persistentVolumeClaimRetentionPolicy",
+        "whenDeleted",
+    ]) == "Delete"
+}
+
+/// The uid and the id of each owner.
+fn owners(object: &Value) -> impl Iterator<Item = (String, ObjectId)> {
+    object.owner_references().iter().map(|owner| {
+        let id = ObjectId {
+            namespace: object.namespace().to_owned(),
+            name: owner.text(&["name"]).to_owned(),
+            ..ObjectId::of(owner)
+        };
+        (owner.text(&["uid"]).to_owned(), id)
+    })
+}

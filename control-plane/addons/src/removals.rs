@@ -1,0 +1,99 @@
+//! Tells a deliberate removal from a folder that is unmounted, emptied or half copied. Pure.
+//!
+//! Only what this process saw happen counts, so nothing is removed by a restart, and therefore by a restore (docs/adr/0110).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::folder::{Entries, File};
+use crate::objects::ObjectId;
+
+/// A folder has settled when so many scans in a row have found no change.
+const QUIET_SCANS: usize = 3;
+
+/// Compares each settled state of a folder with the one before.
+#[derive(Default)]
+pub struct Removals {
+    /// The last settled state. A file that is broken has its last good version here.
+    settled: Entries,
+    /// The files of that state that a scan has missed since.
+    missed: BTreeSet<String>,
+    latest: Entries,
+    quiet_scans: usize,
+    /// By file, the objects that may be pruned. The caller removes an entry once the cluster has stored it.
+    pub confirmed: BTreeMap<String, BTreeSet<ObjectId>>,
+}
+
+impl Removals {
+    pub fn is_settled(&self) -> bool {
+        self.quiet_scans >= QUIET_SCANS
+    }
+
+    /// Takes the result of every scan.
+    pub fn observe(&mut self, now: &Entries) {
+        let missing = self.settled.keys().filter(|name| !now.contains_key(*name));
+        self.missed.extend(missing.cloned());
+        if *now != self.latest {
+            (self.latest, self.quiet_scans) = (now.clone(), 0);
+            self.confirmed.clear();
+            // A file that was complete before the first one went missing counts as untouched.
+            let complete = now
+                .iter()
+                .filter(|(_, entry)| matches!(entry.file, File::Read(_)));
+            for (name, entry) in complete.filter(|_| self.missed.is_empty()) {
+                self.settled
+                    .entry(name.clone())
+                    .or_insert_with(|| entry.clone())
+                    .stamp = entry.stamp;
+            }
+        } else if !self.is_settled() {
+            self.quiet_scans += 1;
+            if self.is_settled() {
+                self.settle();
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        let before = std::mem::replace(&mut self.settled, self.latest.clone());
+        let missed = std::mem::take(&mut self.missed);
+        if !missed
+            .iter()
+            .all(|name| self.most_files_stayed(name, &before, &missed))
+        {
+            return;
+        }
+        for (name, before) in before {
+            let File::Read(old) = &before.file else {
+                continue;
+            };
+            let removed = match self.settled.get_mut(&name) {
+                None => (*old.objects).clone(),
+                Some(now) if missed.contains(&name) || now.directory != before.directory => {
+                    continue;
+                }
+                Some(now) => match &now.file {
+                    File::Read(new) if old.ends_with_newline && !new.ends_with_newline => continue,
+                    File::Read(new) => &*old.objects - &*new.objects,
+                    File::Broken(_) | File::Unreadable(_) => {
+                        now.file = before.file;
+                        continue;
+                    }
+                    File::Skipped | File::Changing => continue,
+                },
+            };
+            self.confirmed.insert(name, removed);
+        }
+    }
+
+    /// Whether the directory of a missed file has at least as many untouched files as missed ones.
+    fn most_files_stayed(&self, file: &str, before: &Entries, missed: &BTreeSet<String>) -> bool {
+        let directory = Path::new(file).parent().unwrap_or(Path::new(""));
+        let is_there = |name: &str| Path::new(name).starts_with(directory);
+        let untouched = before.iter().filter(|(name, before)| {
+            let stamp = self.latest.get(*name).and_then(|now| now.stamp);
+            is_there(name) && !missed.contains(*name) && stamp.is_some() && stamp == before.stamp
+        });
+        untouched.count() >= missed.iter().filter(|name| is_there(name)).count()
+    }
+}
