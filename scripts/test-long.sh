@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install node-simulation containerd upgrade import load cargo-install vm chaos)
+all=(simulation install node-simulation containerd upgrade import clients load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -25,6 +25,7 @@ run_part() {
         return $status
         ;;
     install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
+    clients) scripts/setup-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;

@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [simulation, install, node-simulation, containerd, upgrade, load, cargo-install, vm, chaos-store, chaos-cluster, chaos-distance, chaos-nodes, chaos-operations]
+        part: [simulation, install, node-simulation, containerd, upgrade, clients, load, cargo-install, vm, chaos-store, chaos-cluster, chaos-distance, chaos-nodes, chaos-operations]
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare

@@ -1,0 +1,55 @@
+//! Clients that share no code with client-go use every kind of stream: exec, attach, copy, logs, port-forward and watch. Needs root.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Cluster, cache, eventually, repository, run};
+
+/// Runs a command in `clients/`, against a cluster with the pod of `pod.yaml`.
+fn passes(program: &str, arguments: &str) -> Result<()> {
+    let installed = cache().context("no home directory")?.join("clients");
+    ensure!(
+        installed.join(".installed").exists(),
+        "run scripts/setup-clients.sh"
+    );
+    let folder: PathBuf = repository().join("tests/tests/system/long/clients");
+    let (cluster, home) = (Cluster::with_node()?, tempfile::tempdir()?);
+    let (kubectl, pod) = (
+        cluster.kubectl()?,
+        std::fs::read_to_string(folder.join("pod.yaml"))?,
+    );
+    eventually("the pod runs", Duration::from_secs(180), || {
+        kubectl.run_with("apply -f -", &pod)?;
+        kubectl.run("wait --for=condition=Ready pod/echo")
+    })?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments.split(' '))
+        .current_dir(folder)
+        .env("HOME", home.path())
+        .env("ANSIBLE_REMOTE_TMP", home.path())
+        .env("LC_ALL", "C.UTF-8")
+        .env("no_proxy", "*")
+        .env("PYTHONPATH", installed.join("python"))
+        .env("NODE_PATH", installed.join("node_modules"))
+        .env("KUBECONFIG", cluster.kubeconfig());
+    print!("{}", run(&mut command, "")?.ok()?);
+    Ok(())
+}
+
+#[test]
+fn the_python_client_works() -> Result<()> {
+    passes("python3", "python_client.py")
+}
+
+#[test]
+fn the_javascript_client_works() -> Result<()> {
+    passes("node", "javascript_client.mjs")
+}
+
+#[test]
+fn ansible_works() -> Result<()> {
+    passes("python3", "-m ansible playbook playbook.yaml")
+}
