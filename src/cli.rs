@@ -4,11 +4,13 @@ pub mod addons;
 pub mod audit;
 pub mod autoscaling;
 pub mod certificate;
+mod cluster;
 mod etcd_file;
 mod etcd_flags;
 pub mod etcd_line;
 pub mod explain_connection;
 mod feature_gates;
+mod help;
 pub mod import;
 pub mod inflight;
 pub mod install;
@@ -35,6 +37,7 @@ pub mod ui;
 pub mod upgrade;
 pub mod witness;
 
+pub use cluster::{Check, ClusterArgs, Output, StatusArgs};
 pub use masters::data_dir::DATA_DIR;
 pub use parse::{parse, parse_flags, subcommand};
 
@@ -120,10 +123,12 @@ pub enum Command {
     Status(StatusArgs),
     /// Open a live, read-only page of the cluster in the browser.
     ///
-    /// It is served on loopback behind a one-time link, and shows what the kubeconfig's user may see. Without a master's
-    /// kubeconfig, ~/.kube/config is used.
+    /// It is served on loopback behind a one-time link, and shows what the kubeconfig's user may see.
     Ui(ui::UiArgs),
-    /// Write the cluster's state and this machine's recent logs into one file for a bug report, without secrets.
+    /// Write the cluster's state and this machine's recent logs into one file for a bug report.
+    ///
+    /// Keys, tokens, and containers' commands and variables are redacted. Names and addresses stay, and a log may quote a secret in a
+    /// form that is not recognized: read the file before you share it.
     Report(ui::ReportArgs),
     /// Explain why NetworkPolicies allow or deny a connection.
     ///
@@ -138,6 +143,8 @@ pub enum Command {
     Crictl(install::ClientArgs),
     /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },
+    /// Print the version.
+    Version,
     /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual { folder: PathBuf },
@@ -394,22 +401,6 @@ pub enum TokenRole {
     Witness,
 }
 
-/// How commands find the cluster.
-#[derive(Args, Debug, Clone)]
-pub struct ClusterArgs {
-    /// Kubeconfig of the cluster [default: the server's admin kubeconfig under --data-dir].
-    #[arg(long, value_name = "FILE", env = "KUBECONFIG", global = true)]
-    pub kubeconfig: Option<PathBuf>,
-    /// Data directory of a server on this machine.
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = DATA_DIR,
-        global = true
-    )]
-    pub data_dir: PathBuf,
-}
-
 /// Flags of `xebec store`, named as etcd's.
 #[derive(Args, Debug, Clone)]
 #[command(args_override_self = true)]
@@ -558,24 +549,6 @@ fn log_level(text: &str) -> anyhow::Result<String> {
         _ if text.contains(['=', ',', '[']) => Ok(text.to_owned()),
         _ => anyhow::bail!("expected a log level, or a filter such as info,raft_store=debug"),
     }
-}
-
-/// Flags of `xebec status`.
-#[derive(Args, Debug, Clone)]
-pub struct StatusArgs {
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// Print only errors, and exit with 0 only if this is ready. Without this flag, any problem of a master or node is a failure.
-    #[arg(long, value_enum, value_name = "WHAT")]
-    pub check: Option<Check>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Check {
-    /// The API server passes `/readyz`.
-    Api,
-    /// At least one node is Ready.
-    Node,
 }
 
 #[cfg(test)]

@@ -72,6 +72,7 @@ pub fn run(cli: Cli) -> Result<()> {
             ..
         } => cluster_dns::run(&cluster_domain, log_level),
         Command::Completion { shell } => manual::completion(shell),
+        Command::Version => manual::version(),
         Command::Manual { folder } => manual::pages(&folder),
     }
 }

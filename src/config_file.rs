@@ -6,7 +6,7 @@ mod written;
 use std::any::TypeId;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Arg, ArgAction, Command};
 use serde_json::{Map, Value};
 
@@ -79,7 +79,9 @@ fn yaml(text: &str) -> Result<(Value, Value)> {
     let typed: Value = if text.trim().is_empty() {
         Value::Null
     } else {
-        serde_saphyr::from_str(text).context("this is not YAML")?
+        // The snippet would show the lines nearby, which may hold keys and tokens.
+        serde_saphyr::from_str(text)
+            .map_err(|error| anyhow!("this is not YAML: {}", error.without_snippet()))?
     };
     // A scalar with a tag is no text; it means what its tag says.
     let written = written::as_written(text, &typed).unwrap_or_else(|_| typed.clone());

@@ -6,6 +6,7 @@ mod commands;
 mod config_file;
 mod data_disk;
 mod embedded_store;
+mod errors;
 mod health_socket;
 mod logging;
 mod machine;
@@ -43,6 +44,6 @@ fn run() -> ExitCode {
 
 /// One line for a person: what failed, and why.
 fn fail(error: &anyhow::Error) -> ExitCode {
-    eprintln!("error: {error:#}");
+    eprintln!("error: {}", errors::describe(error));
     ExitCode::FAILURE
 }

@@ -81,6 +81,15 @@ impl Service {
         Ok(Path::new("/").join(named.unwrap_or(cli::DATA_DIR)))
     }
 
+    /// The data directory that a flag names, or else that of the installed service, or else the default one.
+    pub fn find_data_dir(named: Option<&Path>) -> Result<PathBuf> {
+        match (named, Self::configured().next()) {
+            (Some(named), _) => Ok(named.to_owned()),
+            (None, Some(service)) => service.data_dir(),
+            (None, None) => Ok(cli::DATA_DIR.into()),
+        }
+    }
+
     pub fn unit_file(self) -> PathBuf {
         format!("/etc/systemd/system/{}.service", self.name()).into()
     }

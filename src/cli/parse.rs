@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use super::etcd_line::Line;
 use super::install::{CheckArgs, InstallArgs, Role, settings};
 use super::k3s::{self, Environment, Translation};
 use super::known_flags::KnownFlags;
-use super::{Cli, Command};
+use super::{Cli, Command, help};
 use crate::config_file::Configuration;
 use crate::service::Service;
 
@@ -64,7 +64,9 @@ pub fn parse_flags(
         .into_iter()
         .find(|service| name == service.role)
     else {
-        return Ok(Cli::parse_from(arguments));
+        return Ok(Cli::from_arg_matches(
+            &help::command().get_matches_from(arguments),
+        )?);
     };
     let file = file.as_deref().map(Configuration::WithDropIns);
     parse_line(
@@ -104,7 +106,9 @@ fn parse_with_role(
         .iter()
         .any(|word| word == "--help" || word == "-h");
     let Some((place, service)) = role.filter(|_| !asks_for_help) else {
-        return Ok(Cli::parse_from(arguments));
+        return Ok(Cli::from_arg_matches(
+            &help::command().get_matches_from(arguments),
+        )?);
     };
     let installed = Some(service.config_file()).filter(|file| file.exists());
     let (head, rest) = arguments.split_at(place + 1);
@@ -198,7 +202,7 @@ fn gather(
 
 /// `head` is the command line up to the role.
 fn parse_line(head: &[OsString], line: k3s::Line) -> Result<Cli> {
-    let matches = Cli::command().try_get_matches_from(head.iter().chain(&line.arguments));
+    let matches = help::command().try_get_matches_from(head.iter().chain(&line.arguments));
     let matches =
         matches.unwrap_or_else(|error| refuse(&error, |name| line.sources.get(name).cloned()));
     let mut cli = Cli::from_arg_matches(&matches)?;
@@ -222,7 +226,10 @@ fn parse_store(
     let mut expanded: Vec<OsString> = arguments.by_ref().take(2).collect();
     let line = Line::read(&known, arguments, environment)?;
     expanded.extend(line.arguments(&known));
-    match Cli::try_parse_from(expanded) {
+    match help::command()
+        .try_get_matches_from(expanded)
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+    {
         Ok(mut cli) => {
             if let Command::Store(args) = &mut cli.command {
                 args.notices = line.notices;

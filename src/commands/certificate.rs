@@ -112,7 +112,11 @@ async fn rotate(cluster: &ClusterArgs, client: &Client) -> Result<()> {
         };
         match issued.await {
             Ok(_) => println!("{}: certificates reissued", master.name),
-            Err(error) => missed.push(format!("{}: {error:#}", master.name)),
+            Err(error) => missed.push(format!(
+                "{}: {}",
+                master.name,
+                crate::errors::describe(&error)
+            )),
         }
     }
     match missed.is_empty() {
@@ -157,9 +161,9 @@ async fn show(cluster: &ClusterArgs, client: &Client) -> Result<()> {
         .set_header(["MASTER", "CERTIFICATES"]);
     for (name, said) in all(cluster, client).await? {
         let state = match said {
-            Some(said) if said == own => "these",
-            Some(_) => "others",
-            None => "<none>",
+            Some(said) if said == own => "up to date",
+            Some(_) => "differ from the above",
+            None => "unknown: it does not respond",
         };
         masters.add_row([name.as_str(), state]);
     }

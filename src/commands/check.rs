@@ -5,6 +5,7 @@
 mod firewall;
 mod master;
 mod ports;
+mod token;
 
 use anyhow::{Result, ensure};
 use disk_space::DiskSpace;
@@ -33,7 +34,12 @@ const CHECKS: [(&str, Check); 7] = [
 pub async fn report(role: &Role, all: bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(role))).into();
     if let Some(url) = role.master() {
-        found.push(("master", master::check(url, role.has_begun()).await));
+        let master = master::check(url, role.has_begun()).await;
+        let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
+        found.push(("master", master));
+        if let Some(token) = role.token().filter(|_| can_join) {
+            found.push(("token", token::check(role, url, token).await));
+        }
     }
     let mut errors = Vec::new();
     for (name, lacks) in found {

@@ -6,7 +6,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cli::DATA_DIR;
 use crate::cli::install::ClientArgs;
 use crate::machine;
 use crate::service::Service;
@@ -19,11 +18,7 @@ pub fn run(client: &str, package: &str, args: ClientArgs) -> Result<()> {
     );
     let program = node::find_program(client)
         .with_context(|| format!("{client} is not installed: install the package {package}"))?;
-    let data_dir = match (args.data_dir, Service::configured().next()) {
-        (Some(named), _) => named,
-        (None, Some(service)) => service.data_dir()?,
-        (None, None) => PathBuf::from(DATA_DIR),
-    };
+    let data_dir = Service::find_data_dir(args.data_dir.as_deref())?;
     let environment = node::client_environment(&data_dir.join("agent")).with_context(|| {
         format!(
             "no containerd runs in {}: start the node, or name its --data-dir",

@@ -1,6 +1,5 @@
-//! `xebec completion` and `xebec manual`: the flags' help for shells and for `man`.
+//! `xebec completion`, `xebec manual` and `xebec version`: the program's description of itself.
 
-use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -12,7 +11,13 @@ use crate::cli::Cli;
 pub fn completion(shell: Shell) -> Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "xebec", &mut script);
-    Ok(std::io::stdout().write_all(&script)?)
+    print!("{}", String::from_utf8(script)?);
+    Ok(())
+}
+
+pub fn version() -> Result<()> {
+    print!("{}", Cli::command().render_version());
+    Ok(())
 }
 
 pub fn pages(folder: &Path) -> Result<()> {

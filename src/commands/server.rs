@@ -148,7 +148,8 @@ async fn serve(
     };
     addons::start(args, identified, &store, &control_plane, &lifetime);
     notify_ready();
-    tracing::info!(kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
+    let api = SocketAddr::new(identified.advertise_address, args.https_port);
+    tracing::info!(api = %format_args!("https://{api}"), kubeconfig = %control_plane.kubeconfig().display(), "xebec server is ready");
 
     let outcome = tokio::select! {
         () = signals.received() => Ok(End::Signal),
@@ -259,7 +260,7 @@ async fn start(
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
-    let living = masters::watch_heartbeats(store.clone(), health);
+    let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
     let schedule = args.snapshots.options(identified.bucket.clone());
     let security = identified.security.clone();
@@ -335,6 +336,20 @@ async fn etcd_front(
         serve_store(args, identified, front.clone(), tls, lifetime).await?;
     }
     Ok(front)
+}
+
+fn watch_masters(
+    args: &ServerArgs,
+    store: &Store,
+    health: &Health,
+    lifetime: &Lifetime,
+) -> control_plane::LivingMasters {
+    let living = masters::watch_heartbeats(store.clone(), health);
+    let record = super::cluster::record_masters(args.data_dir.clone(), living.clone());
+    lifetime
+        .tasks
+        .spawn(lifetime.shutdown.clone().run_until_cancelled_owned(record));
+    living
 }
 
 fn show_metrics(

@@ -5,19 +5,25 @@
 mod local;
 mod masters;
 mod nodes;
+mod output;
 mod rows;
 mod settings;
 mod workloads;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::Node;
 use kube::Client;
+use serde::Serialize;
 
-use super::certificate;
-use crate::cli::{Check, ClusterArgs, StatusArgs};
+use super::certificate::{self, Certificates};
+use super::cluster::Connection;
+use crate::cli::{Check, ClusterArgs, Output, StatusArgs};
+use crate::errors::{describe, is_forbidden};
 use local::Local;
 
 pub use nodes::{is_ready, list as nodes};
@@ -26,27 +32,44 @@ pub use rows::all as rows;
 /// A server that does not respond within this is not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Lines of the form `who: check: cause. Fix: …`. Two sources may report the same.
+/// Who has a problem, and `check: cause. Fix: …`. Two sources may report the same.
 #[derive(Default)]
-struct Problems(BTreeSet<String>);
+struct Problems(BTreeSet<(String, String)>);
 
 impl Problems {
     fn add(&mut self, who: &str, problem: impl Display) {
         self.0
-            .insert(format!("{who}: {problem}").replace('\n', " "));
-    }
-
-    /// The value, or a problem in its place.
-    fn unless_failed<T>(&mut self, outcome: Result<T>, fix: &str) -> Option<T> {
-        let add = |error| self.add("API", format_args!("{error:#}. Fix: {fix}"));
-        outcome.map_err(add).ok()
+            .insert((who.to_owned(), problem.to_string().replace('\n', " ")));
     }
 }
 
-pub async fn run(args: StatusArgs) -> Result<()> {
+/// Everything that was found out. A part that could not be read is `None`.
+#[derive(Default)]
+pub struct Status {
+    summary: String,
+    api: ApiStatus,
+    masters: Option<Vec<masters::Master>>,
+    nodes: Option<Vec<Node>>,
+    certificates: Option<Certificates>,
+    workloads: Vec<Arc<ui::Row>>,
+    held_back: Option<Vec<addons::HeldBack>>,
+    notes: Vec<String>,
+    problems: Problems,
+}
+
+#[derive(Default, Serialize)]
+struct ApiStatus {
+    ready: bool,
+    server: Option<String>,
+    version: Option<String>,
+}
+
+pub async fn run(mut args: StatusArgs) -> Result<()> {
     let Some(check) = args.check else {
-        return show(args.cluster).await;
+        return show(&args.cluster, args.output).await;
     };
+    // Scripts wait with this check for the master that they have restarted.
+    args.cluster.is_pinned = check == Check::Api;
     let client = args.cluster.client().await?;
     match check {
         Check::Api => in_time(api(&client)).await,
@@ -74,82 +97,115 @@ pub async fn api(client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn show(mut cluster: ClusterArgs) -> Result<()> {
-    let mut problems = Problems::default();
-    let local = Local::ask(&mut cluster, &mut problems).await;
-    if local.expects_no_api(&cluster) {
-        println!("{}", local.summary());
-    } else {
-        let client = cluster.client().await?;
-        let version = in_time(async { Ok(client.apiserver_version().await?) }).await;
-        match version {
-            Ok(version) => {
-                show_cluster(
-                    &cluster,
-                    &client,
-                    &version.git_version,
-                    &local,
-                    &mut problems,
-                )
-                .await;
-            }
-            Err(error) => {
-                println!("API: does not respond");
-                let cause = error.root_cause();
-                problems.add("API", format_args!("{cause}. Fix: {}", local.api_fix()));
-            }
-        }
+async fn show(cluster: &ClusterArgs, output: Output) -> Result<()> {
+    let (mut status, client) = Status::gather(cluster).await?;
+    if let Some(client) = client.filter(|_| status.api.ready) {
+        workloads::add(&mut status, &client).await;
     }
-    if problems.0.is_empty() {
-        return Ok(());
+    match output {
+        Output::Text => println!("{}", status.text()),
+        Output::Json => println!("{:#}", status.json()),
     }
-    println!("\nPROBLEMS");
-    problems.0.iter().for_each(|line| println!("{line}"));
-    match problems.0.len() {
+    match status.problems.0.len() {
+        0 => Ok(()),
         1 => bail!("1 problem"),
         count => bail!("{count} problems"),
     }
 }
 
-async fn show_cluster(
-    cluster: &ClusterArgs,
-    client: &Client,
-    version: &str,
-    local: &Local,
-    problems: &mut Problems,
-) {
-    const FIX: &str = "see the other problems, and the master's log";
-    let readyz = in_time(masters::readyz(client)).await;
-    let readyz = problems.unless_failed(readyz, FIX);
-    let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
-    let state = if is_ready { "ready" } else { "not ready" };
-    println!("API: {state}, {version}");
-    let (masters, nodes, certificates) = tokio::join!(
-        masters::ask(cluster, client),
-        in_time(async {
-            match is_ready {
-                true => nodes(client).await,
-                false => nodes::list_cached(client).await,
-            }
-        }),
-        in_time(certificate::ask(client)),
-    );
-    match problems.unless_failed(masters, FIX) {
-        Some(masters) => println!("{}\n", masters::table(&masters, problems)),
-        None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),
-    }
-    if let Some(nodes) = problems.unless_failed(nodes, FIX) {
-        if !is_ready {
-            println!("Nodes as this master last saw them:");
+impl Status {
+    /// Everything but the workloads, and the client that was used. Fails only if it finds no cluster.
+    pub async fn gather(cluster: &ClusterArgs) -> Result<(Self, Option<Client>)> {
+        let mut status = Self::default();
+        let local = Local::ask(cluster, &mut status.problems).await;
+        if local.expects_no_api(cluster) {
+            status.summary = local.summary().to_owned();
+            return Ok((status, None));
         }
-        println!("{}\n", nodes::table(&nodes));
-        let reported = |name: &str| local.has_problems_of_node(name);
-        nodes::add_problems(&nodes, reported, problems);
+        let Connection {
+            client,
+            server,
+            detour,
+            ..
+        } = Connection::open(cluster).await?;
+        if let Some(why) = detour {
+            status.problems.add(
+                "API",
+                format_args!("{why}, so {server} was asked. Fix: {}", local.api_fix()),
+            );
+        }
+        status.api.server = Some(format!("https://{server}"));
+        match in_time(async { Ok(client.apiserver_version().await?) }).await {
+            Ok(version) => {
+                status
+                    .add_cluster(cluster, &client, version.git_version, &local)
+                    .await
+            }
+            Err(error) => {
+                let (state, fix) = match error.downcast_ref() {
+                    Some(kube::Error::Api(status)) if status.code == 401 => (
+                        "rejects your credentials",
+                        "get a new kubeconfig, and check the clock",
+                    ),
+                    _ => ("does not respond", local.api_fix()),
+                };
+                status.summary = format!("API: {state}");
+                status
+                    .problems
+                    .add("API", format_args!("{}. Fix: {fix}", describe(&error)));
+            }
+        }
+        Ok((status, Some(client)))
     }
-    if let Some(certificates) = problems.unless_failed(certificates, FIX) {
-        println!("{}", certificate::table(&certificates));
+
+    async fn add_cluster(
+        &mut self,
+        cluster: &ClusterArgs,
+        client: &Client,
+        version: String,
+        local: &Local,
+    ) {
+        let readyz = self.unless_failed("health checks", in_time(masters::readyz(client)).await);
+        let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
+        self.summary = format!(
+            "API: {}, {version}",
+            if is_ready { "ready" } else { "not ready" }
+        );
+        (self.api.ready, self.api.version) = (is_ready, Some(version));
+        let (masters, nodes, certificates, held_back) = tokio::join!(
+            masters::ask(cluster, client),
+            in_time(async {
+                match is_ready {
+                    true => nodes(client).await,
+                    false => nodes::list_cached(client).await,
+                }
+            }),
+            in_time(certificate::ask(client)),
+            in_time(workloads::held_back(client)),
+        );
+        self.masters = self.unless_failed("masters", masters);
+        self.nodes = self.unless_failed("nodes", nodes);
+        self.certificates = self.unless_failed("certificates", certificates);
+        self.held_back = self.unless_failed("add-ons", held_back);
+        let problems = &mut self.problems;
+        match &self.masters {
+            Some(masters) => masters::add_problems(masters, problems),
+            None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),
+        }
+        if let Some(nodes) = &self.nodes {
+            nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
+        }
     }
-    if is_ready {
-        workloads::show(client).await;
+
+    /// The value, or a problem in its place. A permission that the caller lacks is no problem of the cluster.
+    fn unless_failed<T>(&mut self, part: &str, outcome: Result<T>) -> Option<T> {
+        const FIX: &str = "see the other problems, and the master's log";
+        let record = |error| match is_forbidden(&error) {
+            true => self.notes.push(format!("You may not see the {part}.")),
+            false => self
+                .problems
+                .add("API", format_args!("{}. Fix: {FIX}", describe(&error))),
+        };
+        outcome.map_err(record).ok()
     }
 }

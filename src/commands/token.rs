@@ -49,9 +49,9 @@ pub async fn run(args: TokenArgs) -> Result<()> {
 
 /// Says where to join if the masters have one address. Not on standard output, which scripts take as the token.
 async fn print_hint(cluster: &ClusterArgs, role: TokenRole) -> Result<()> {
-    let vip = settings::saved_api_vip(&cluster.data_dir);
+    let vip = settings::saved_api_vip(&cluster.data_dir());
     // A kubeconfig may lead to another cluster than this machine's.
-    let is_own = cluster.path().starts_with(&cluster.data_dir);
+    let is_own = cluster.is_local();
     if let Some(vip) = vip.filter(|_| is_own) {
         let api = SocketAddr::new(vip, cluster.port().await?);
         let command = match role {

@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use tokio::net::TcpListener;
 use ui::Sources;
 
+use super::cluster::Connection;
 use super::status;
 use crate::cli::ui::UiArgs;
 use crate::process::StopSignals;
@@ -18,8 +19,8 @@ use crate::process::StopSignals;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(args: UiArgs) -> Result<()> {
-    let cluster = args.scope.cluster.or_default_kubeconfig();
-    let client = cluster.client().await?;
+    let cluster = args.scope.cluster;
+    let mut connection = Connection::open(&cluster).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| {
         format!(
@@ -28,7 +29,7 @@ pub async fn run(args: UiArgs) -> Result<()> {
         )
     })?;
     let port = listener.local_addr()?.port();
-    let sources = Sources::new(client.clone(), args.scope.namespace).await;
+    let sources = Sources::new(connection.client.clone(), args.scope.namespace).await;
     let is_first = AtomicBool::new(true);
     let on_token = move |token: &str| {
         let link = format!("http://127.0.0.1:{port}/#token={token}");
@@ -46,9 +47,12 @@ pub async fn run(args: UiArgs) -> Result<()> {
         loop {
             sources.set(
                 "masters",
-                status::rows(&cluster, &client, sources.namespace()).await,
+                status::rows(&cluster, &connection, sources.namespace()).await,
             );
             tokio::time::sleep(POLL_INTERVAL).await;
+            if connection.refresh().await {
+                sources.switch_to(connection.client.clone());
+            }
         }
     };
     let mut signals = StopSignals::install()?;

@@ -51,7 +51,7 @@ impl Configuration<'_> {
     }
 
     /// The file itself may be missing if it has drop-in files.
-    fn files(self) -> Result<Vec<PathBuf>> {
+    pub fn files(self) -> Result<Vec<PathBuf>> {
         let file = match self {
             Self::Alone(file) => return Ok(vec![file.to_owned()]),
             Self::WithDropIns(file) => file,

@@ -4,14 +4,15 @@ import { all, connection, follow, logIn } from "./api.js";
 import { h, onRedraw, patch, redraw } from "./dom.js";
 import { closeLogs } from "./logs.js";
 import { pages } from "./tables.js";
-import { details, filter, list, locked, overview, rowsOf } from "./views.js";
+import { attention, details, filter, list, locked, overview, rowsOf } from "./views.js";
 import { empty, icon, needsAttention, number } from "./widgets.js";
 
-// Path, title, kinds and icon. The keys 1 to 7 open them.
+// Path, title, kinds and icon. The keys 1 to 8 open them.
 const SECTIONS = [
   ["", "Overview", [], "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z"],
   ["workloads", "Workloads", ["Workload"], "m12 3 9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5"],
   ["pods", "Pods", ["Pod"], "m12 3 8 4v10l-8 4-8-4V7zM4 7l8 5 8-5M12 12v9"],
+  ["services", "Services", ["Service", "Ingress"], "M3 12h7l5-6h6M10 12l5 6h6M18 3l3 3-3 3M18 15l3 3-3 3"],
   ["nodes", "Nodes", ["Node"], "M3 4h18v6H3zM3 14h18v6H3zM7 7h.1M7 17h.1"],
   ["volumes", "Volumes", ["PersistentVolumeClaim", "PersistentVolume"], "M4 6c0-4 16-4 16 0S4 10 4 6v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0"],
   ["events", "Events", ["Event"], "M3 12h4l3-8 4 16 3-8h4"],
@@ -38,14 +39,15 @@ function content(path) {
   if (connection === "locked") return locked();
   if (connection === "connecting") return empty("Loading…");
   if (!path) return overview();
+  if (path === "attention") return attention();
   const [, title, kinds] = SECTIONS.find(([own]) => own === path) ?? [];
   return title ? list(title, kinds) : details(path);
 }
 
-function navigation([path, title, [kind], drawing], at) {
-  const count = kind && kind !== "Event" && rowsOf(kind).filter(needsAttention).length;
+function navigation([path, title, kinds, drawing], at) {
+  const count = path !== "events" && kinds.flatMap(rowsOf).filter(needsAttention).length;
   const attributes = { href: `#/${path}`, "aria-current": path === currentPath() && "page", "aria-keyshortcuts": at + 1 };
-  return h("a", attributes, icon(drawing), title, count > 0 && h("b", { title: "Need attention" }, number(count)));
+  return h("a", attributes, icon(drawing), title, count > 0 && h("b.badge.warning", { title: "Need attention" }, `${number(count)} !`));
 }
 
 onRedraw(() => {
@@ -59,6 +61,7 @@ onRedraw(() => {
   ]);
   patch(main, [
     h("p.banner.error", { role: "alert" }, trouble && `${trouble}. This is the last known state.`),
+    h("p.banner.warning", { role: "status" }, cluster?.warning),
     h("p.banner.idle", cluster?.scope && `Only the namespace ${cluster.scope} is shown.`),
     content(currentPath()),
   ]);

@@ -4,7 +4,8 @@ import { all, compare, find, worstFirst } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { logs } from "./logs.js";
 import { COLUMNS, pages, table } from "./tables.js";
-import { age, badge, bytes, card, empty, href, link, meter, needsAttention, notices, number, plural } from "./widgets.js";
+import { usageOf } from "./usage.js";
+import { age, badge, bytes, card, empty, href, lines, link, meter, needsAttention, notices, number, plural, pluralOf } from "./widgets.js";
 
 const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 // How many the overview shows.
@@ -15,7 +16,7 @@ export const filter = { text: "", namespace: "" };
 
 const kindsOf = (kind) => (kind === "Workload" ? WORKLOADS : [kind]);
 const sum = (rows, field) => rows.reduce((total, row) => total + row[field], 0);
-const titleOf = (kind) => TITLES[kind] ?? `${kind}s`;
+const titleOf = (kind) => TITLES[kind] ?? pluralOf(kind);
 const more = (section, text = "View all") => h("a.more", { href: `#/${section}` }, text);
 const heading = (title, subtitle, ...rest) => h("header.heading", h("div", h("h1", title), h("p", subtitle)), rest);
 
@@ -24,10 +25,17 @@ export function rowsOf(kind) {
   return kind === "Workload" ? WORKLOADS.flatMap(all).sort(worstFirst) : all(kind);
 }
 
+/** A pod of a workload is left out: the workload names its cause. */
+function allProblems() {
+  const kinds = ["Master", "Settings", "Certificate", "Node", "Workload", "Pod", "Service", "Ingress"];
+  return kinds.flatMap(rowsOf).filter((row) => needsAttention(row) && !(row.kind === "Pod" && WORKLOADS.includes(find(row.owner)?.kind)));
+}
+
+export const attention = () => [heading("Needs attention"), h("section.card", table("Problem", allProblems()))];
+
 export function overview() {
   const [masters, nodes, workloads, pods] = ["Master", "Node", "Workload", "Pod"].map(rowsOf);
-  const alone = pods.filter((pod) => needsAttention(pod) && !find(pod.owner));
-  const problems = [...masters, ...all("Settings"), ...all("Certificate"), ...nodes, ...workloads, ...alone].filter(needsAttention);
+  const problems = allProblems();
   const measured = nodes.filter((node) => node.cpuUsed != null);
   const counts = Object.entries({ master: masters.filter((row) => !row.status.startsWith("witness")), node: nodes, workload: workloads, pod: pods });
   const missing = notices("Pod", ...WORKLOADS);
@@ -35,8 +43,8 @@ export function overview() {
     heading("Overview", counts.filter(([, rows]) => rows.length).map(([word, rows]) => plural(rows.length, word)).join(" · ")),
     h(
       "div.tiles",
-      readiness("Nodes", nodes),
-      readiness("Pods", pods),
+      readiness("Nodes", nodes, "cordoned"),
+      readiness("Pods", pods, "finished"),
       usage("CPU", sum(measured, "cpuUsed"), sum(measured, "cpu"), (cores) => plural(cores, "core")),
       usage("Memory", sum(measured, "memoryUsed"), sum(measured, "memory"), bytes),
     ),
@@ -46,7 +54,7 @@ export function overview() {
         "div",
         card(
           "Needs attention",
-          problems.length > PROBLEMS && h("small", `${PROBLEMS} of ${number(problems.length)}`),
+          problems.length > PROBLEMS && more("attention", `View all ${number(problems.length)}`),
           h("ul.items", problems.slice(0, PROBLEMS).map((row) => item(row, row.key, badge(row)))),
           missing || (problems.length === 0 && empty("Nothing. All workloads are running.")),
         ),
@@ -71,11 +79,12 @@ function tile(title, value, note, parts) {
   return h("div.card.tile", h("h2", title), h("p", h("strong", value), " ", h("small", note)), h("div.bar", bar));
 }
 
-function readiness(title, rows) {
-  const levels = { ok: 0, warning: 0, error: 0 };
-  for (const { level } of rows) if (level in levels) levels[level]++;
-  const total = levels.ok + levels.warning + levels.error;
-  return total ? tile(title, number(levels.ok), `of ${number(total)} healthy`, levels) : tile(title, "–", "", {});
+/** `idle` is the word for the rows that are neither healthy nor a problem. */
+function readiness(title, rows, idle) {
+  const levels = { ok: 0, warning: 0, error: 0, idle: 0 };
+  for (const { level } of rows) levels[level]++;
+  const note = `of ${number(rows.length)} healthy${levels.idle ? `, ${number(levels.idle)} ${idle}` : ""}`;
+  return rows.length ? tile(title, number(levels.ok), note, levels) : tile(title, "–", "", {});
 }
 
 function usage(title, used, total, format) {
@@ -175,14 +184,21 @@ export function details(key) {
   const keys = new Set([key, ...pods.map((pod) => pod.key)]);
   const related = {
     Workload: all("Job").filter((job) => job.owner === key),
+    Service: (row.services ?? []).map((name) => find(`Service/${row.namespace}/${name}`)).filter(Boolean),
     Pod: pods,
     Event: all("Event").filter((event) => keys.has(event.owner)),
   };
-  const columns = (COLUMNS[row.kind] ?? COLUMNS.Workload).slice(2).map(([name, cell]) => [name, cell(row)]);
+  const columns = (COLUMNS[row.kind] ?? COLUMNS.Workload).slice(2).map((column) => [column.heading, column.cell(row)]);
+  const used = row.kind === "Pod" && row.phase === "Running" && usageOf(row);
   const others = {
     Owner: link(row.owner),
     Address: row.address,
     Images: row.images?.join(", "),
+    Requests: lines(row.requests),
+    Limits: lines(row.limits),
+    Usage: used && `cpu ${Math.round(used.cpu * 1000)}m, memory ${bytes(used.memory)}`,
+    Selector: row.selector,
+    Conditions: lines(row.conditions),
     Schedule: row.schedule,
     Volume: row.volume && link(`PersistentVolume//${row.volume}`),
     Allocatable: row.cpu && `${plural(row.cpu, "core")}, ${bytes(row.memory)}`,

@@ -8,6 +8,8 @@ const NUMBER = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 
 export const number = (value) => NUMBER.format(value);
 export const plural = (count, word) => `${number(count)} ${word}${count === 1 ? "" : "s"}`;
+export const pluralOf = (kind) => kind + (kind.endsWith("s") ? "es" : "s");
+export const lines = (texts) => texts?.length > 0 && h("div.lines", texts.join("\n"));
 export const needsAttention = (row) => row.level === "error" || row.level === "warning";
 
 export function bytes(value) {
@@ -51,7 +53,7 @@ export const empty = (text) => h("p.empty", text);
 export function notices(...kinds) {
   const found = kinds.map((kind) => find(`Notice//${kind}`)).filter(Boolean);
   const texts = found.map(({ name, status, why }) => {
-    return { Loading: "Loading…", Forbidden: `You may not see ${name}s.` }[status] ?? `${name}s cannot be read: ${why}`;
+    return { Loading: "Loading…", Forbidden: `You may not see ${pluralOf(name)}.` }[status] ?? `This may be out of date: ${why}`;
   });
   return found.length > 0 && empty([...new Set(texts)].join(" "));
 }

@@ -1,5 +1,6 @@
 //! The kinds that are shown, and how an object of each becomes a row. Pure.
 
+mod network;
 mod node;
 mod pod;
 mod workload;
@@ -10,6 +11,7 @@ use serde_json::Value;
 use crate::row::{Level, Row, key};
 
 pub use node::problems as node_problems;
+pub use pod::usage as pod_usage;
 
 pub struct Kind {
     pub name: &'static str,
@@ -58,6 +60,28 @@ pub static CAUSES: [Kind; 4] = [
     ),
     kind("Node", "v1", "nodes", node::describe).cluster_scoped(),
 ];
+pub static NETWORK: [Kind; 3] = [
+    kind("Service", "v1", "services", network::service),
+    kind(
+        "EndpointSlice",
+        "discovery.k8s.io/v1",
+        "endpointslices",
+        network::endpoint_slice,
+    ),
+    kind(
+        "Ingress",
+        "networking.k8s.io/v1",
+        "ingresses",
+        network::ingress,
+    ),
+];
+/// Only the report has them.
+pub static POLICIES: Kind = kind(
+    "NetworkPolicy",
+    "networking.k8s.io/v1",
+    "networkpolicies",
+    network::policy,
+);
 static VOLUMES: Kind = kind("PersistentVolume", "v1", "persistentvolumes", volume).cluster_scoped();
 /// It has no watch.
 pub static NODE_METRICS: Kind = kind(
@@ -69,7 +93,11 @@ pub static NODE_METRICS: Kind = kind(
 .cluster_scoped();
 
 pub fn watched() -> impl Iterator<Item = &'static Kind> {
-    WORKLOADS.iter().chain(&CAUSES).chain([&VOLUMES])
+    WORKLOADS
+        .iter()
+        .chain(&CAUSES)
+        .chain(&NETWORK)
+        .chain([&VOLUMES])
 }
 
 pub fn is_workload(row: &Row) -> bool {
@@ -154,6 +182,7 @@ fn event(mut row: Row, event: &Value) -> Row {
     row.status(level, event.text(&["reason"]))
         .why(event.text(&["message"]))
         .with("uid", about("uid"))
+        .with("container", about("fieldPath").split(['{', '}']).nth(1))
         .with("seen", seen)
         .with("count", count.unwrap_or(1))
 }

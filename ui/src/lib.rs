@@ -2,9 +2,10 @@
 //!
 //! Each object becomes a small [`Row`] (`kinds`), from lists or watches with the caller's permissions (`sources`). `view` joins the
 //! rows and finds why a workload does not run. `server` streams them to the page in `ui/page`, which only displays them; `report`
-//! writes them as text. It sends the API nothing but GET, and never reads a Secret or a ConfigMap.
+//! writes them as text. It sends the API nothing but GET. Only the report reads Secrets and ConfigMaps, to redact their values.
 
 mod access;
+mod confidential;
 mod kinds;
 mod redact;
 mod report;
@@ -14,8 +15,8 @@ mod sources;
 mod view;
 
 pub use kinds::node_problems;
-pub use redact::redact;
+pub use redact::{KnownSecrets, redact};
 pub use report::{pod_logs, sections};
 pub use row::{Level, Row, Rows};
 pub use server::serve;
-pub use sources::Sources;
+pub use sources::{Sources, message as api_error_message};

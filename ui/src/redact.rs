@@ -1,9 +1,19 @@
 //! Removes credentials from text that is meant for strangers. Pure.
 
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use aho_corasick::AhoCorasick;
 use regex::Regex;
 
-/// The group `keep` stays; the rest of a match goes.
-const PATTERNS: [&str; 9] = [
+/// The groups `keep` and `cause` stay; the rest of a match goes.
+const PATTERNS: [&str; 13] = [
+    // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
+    r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
+    r#"(?<keep>executable file |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
+    // A part of an object that the API rejected.
+    r"(?<keep>Invalid value: )[{\[].*",
+    r#"(?<keep>https?://[^\s"?]+\?)[^\s"]+"#,
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----(.*?-----END [A-Z ]*-----|[A-Za-z0-9+/=\s]*)",
     // PEM in base64, JSON Web Tokens, AWS' key ids.
     r"LS0tLS1CRUdJT[A-Za-z0-9+/=]+|\beyJ[\w-]+\.[\w-]+\.[\w-]*|\bA[KS]IA[A-Z0-9]{16}\b",
@@ -22,27 +32,74 @@ const NAME: &str =
 const VALUE: &str = r#"(\\".*?\\"|"(\\.|[^"\\\n])*"|'[^'\n]*'|\S+)"#;
 const REDACTED: &str = "[redacted]";
 
-/// The text without what looks like a credential, and without those that are `known`.
-pub fn redact(text: &str, known: &[String]) -> String {
-    let known = known
-        .iter()
-        .map(|secret| secret.trim())
-        .filter(|secret| !secret.is_empty());
-    let text = known.fold(text.to_owned(), |text, secret| {
-        text.replace(secret, REDACTED)
+/// Values that are known to be confidential, whatever they look like.
+pub struct KnownSecrets(AhoCorasick);
+
+impl KnownSecrets {
+    pub fn new(values: impl IntoIterator<Item = String>) -> Self {
+        // An error that quotes a value is often quoted again by a log.
+        let escaped = |text: &String| {
+            Some(text.replace('\\', "\\\\").replace('"', "\\\"")).filter(|escaped| escaped != text)
+        };
+        let values = values
+            .into_iter()
+            .map(|value| value.trim().to_owned())
+            .filter(|value| !value.is_empty());
+        let forms = values.flat_map(|value| std::iter::successors(Some(value), escaped).take(3));
+        let matcher = AhoCorasick::new(forms);
+        Self(matcher.expect("the values are less than 2 GiB"))
+    }
+
+    /// The text without these values, and without what [`redact`] removes.
+    pub fn remove_from(&self, text: &str) -> String {
+        without(
+            text,
+            self.0
+                .find_overlapping_iter(text)
+                .map(|found| found.range())
+                .collect(),
+        )
+    }
+}
+
+/// The text without what looks like a credential, and without quoted commands.
+pub fn redact(text: &str) -> String {
+    without(text, Vec::new())
+}
+
+/// Everything is found before anything is replaced: one replacement could hide a part of another secret from the search.
+fn without(text: &str, mut secrets: Vec<Range<usize>>) -> String {
+    static COMPILED: LazyLock<[Regex; PATTERNS.len()]> = LazyLock::new(|| {
+        PATTERNS.map(|pattern| {
+            let pattern = Regex::new(&pattern.replace("NAME", NAME).replace("VALUE", VALUE));
+            pattern.expect("the patterns are valid")
+        })
     });
-    PATTERNS.iter().fold(text, |text, pattern| {
-        let pattern = Regex::new(&pattern.replace("NAME", NAME).replace("VALUE", VALUE));
-        pattern
-            .expect("the patterns are valid")
-            .replace_all(&text, format!("${{keep}}{REDACTED}"))
-            .into_owned()
-    })
+    for found in COMPILED
+        .iter()
+        .flat_map(|pattern| pattern.captures_iter(text))
+    {
+        let length = |group| found.name(group).map_or(0, |group| group.len());
+        secrets.extend(
+            found
+                .get(0)
+                .map(|all| all.start() + length("keep")..all.end() - length("cause")),
+        );
+    }
+    secrets.sort_by_key(|secret| secret.start);
+    let (mut rest, mut at) = (String::new(), 0);
+    for secret in secrets {
+        if secret.start >= at {
+            rest.extend([&text[at..secret.start], REDACTED]);
+        }
+        at = at.max(secret.end);
+    }
+    rest + &text[at..]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::redact;
+    use super::*;
 
     #[test]
     fn credentials_go_and_the_rest_stays() {
@@ -58,11 +115,16 @@ mod tests {
             r#"{"password": "a \" hunter2"}"#,
             r#"body="{\"apiKey\":\"a hunter2\"}""#,
             "known-hunter2",
+            r#"token=a \"hunter2"#,
+            r#"exec: \"/db -p hunter2\": stat /db -p hunter2: no such file or directory"#,
+            "executable file `db hunter2` not found\n",
+            "error=command 'mysql -phunter2' exited with 1: hunter2\n",
+            "spec.template: Invalid value: {\"value\":\"hunter2\"}: field is immutable\n",
         ] {
-            let text = redact(
-                &format!("before {secret} after"),
-                &["known-hunter2\n".into(), String::new()],
+            let known = KnownSecrets::new(
+                ["known-hunter2\n", "", "password", "a \"hunter2"].map(String::from),
             );
+            let text = known.remove_from(&format!("before {secret} after"));
             assert!(
                 !text.contains("hunter2")
                     && text.starts_with("before ")
@@ -72,6 +134,6 @@ mod tests {
         }
         let harmless =
             r#"secret "db" not found at https://10.0.0.1:6443, image app@sha256:ab, token expired"#;
-        assert_eq!(redact(harmless, &[]), harmless);
+        assert_eq!(redact(harmless), harmless);
     }
 }

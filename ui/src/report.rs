@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::Value;
 
+use crate::redact::KnownSecrets;
 use crate::row::{Row, Rows};
 use crate::sources;
 
@@ -17,7 +18,7 @@ const LOG_LIMITS: &str = "tailLines=100&limitBytes=65536";
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A title and a text for each kind.
-pub fn sections(rows: &Rows) -> Vec<(String, String)> {
+pub fn sections(rows: &Rows, secrets: &KnownSecrets) -> Vec<(String, String)> {
     let mut kinds = BTreeMap::<&str, Vec<&Row>>::new();
     for row in rows.values() {
         kinds.entry(row.kind).or_default().push(row);
@@ -25,12 +26,18 @@ pub fn sections(rows: &Rows) -> Vec<(String, String)> {
     let sections = kinds.into_iter().map(|(kind, mut rows)| {
         rows.sort_by_key(|&row| Reverse((row.level, row.text("seen"))));
         let title = format!("{kind} ({} of {})", rows.len().min(MAX_ROWS), rows.len());
-        (title, rows.into_iter().take(MAX_ROWS).map(line).collect())
+        (
+            title,
+            rows.into_iter()
+                .take(MAX_ROWS)
+                .map(|row| line(row, secrets))
+                .collect(),
+        )
     });
     sections.collect()
 }
 
-fn line(row: &Row) -> String {
+fn line(row: &Row, secrets: &KnownSecrets) -> String {
     let name = format!("{}/{}", row.namespace, row.name);
     let name = if row.kind == "Event" {
         &row.owner
@@ -49,10 +56,30 @@ fn line(row: &Row) -> String {
             line += &format!(" {field}={text}");
         }
     }
-    for why in row.why.lines() {
+    for why in secrets.remove_from(&without_probe_output(&row.why)).lines() {
         line += &format!("\n    {why}");
     }
     line + "\n"
+}
+
+/// What a probe's command printed, or its server responded, is the application's own output.
+fn without_probe_output(why: &str) -> String {
+    const OF_THE_NODE: [&str; 4] = [
+        "HTTP probe failed with statuscode",
+        "Get \"",
+        "dial tcp",
+        "command timed out",
+    ];
+    let marks = [" probe failed: ", " probe warning: "].into_iter();
+    let start = marks
+        .filter_map(|mark| Some(why.find(mark)? + mark.len()))
+        .min();
+    match start.map(|start| why.split_at(start)) {
+        Some((head, output)) if !OF_THE_NODE.iter().any(|own| output.starts_with(own)) => {
+            format!("{head}[output left out]")
+        }
+        _ => why.to_owned(),
+    }
 }
 
 /// A title and the last lines for each container that fails.
@@ -70,7 +97,7 @@ pub async fn pod_logs(sources: &sources::Sources, rows: &Rows) -> Vec<(String, S
                 .body(Vec::new().into())
                 .map_err(kube::Error::HttpError)?;
             sources
-                .client
+                .client()
                 .send(request)
                 .await?
                 .into_body()

@@ -1,30 +1,32 @@
-//! Serves the page, its rows and pods' logs. It is no proxy: the browser reaches nothing else of the API.
+//! Serves the page, its rows and pods' logs and usage. It is no proxy: the browser reaches nothing else of the API.
 
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
 use api_machinery::dns_subdomain_errors;
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Json, Router};
 use futures::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{self, Access};
+use crate::kinds::pod_usage;
 use crate::row::{Row, Rows};
 use crate::sources::{self, Sources};
 
 const JS: &str = "text/javascript";
 #[rustfmt::skip]
-const FILES: [(&str, &str, &str); 10] = [
+const FILES: [(&str, &str, &str); 11] = [
     ("/", "text/html", include_str!("../page/index.html")),
     ("/style.css", "text/css", include_str!("../page/style.css")),
     ("/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
@@ -33,6 +35,7 @@ const FILES: [(&str, &str, &str); 10] = [
     ("/dom.js", JS, include_str!("../page/dom.js")),
     ("/logs.js", JS, include_str!("../page/logs.js")),
     ("/tables.js", JS, include_str!("../page/tables.js")),
+    ("/usage.js", JS, include_str!("../page/usage.js")),
     ("/views.js", JS, include_str!("../page/views.js")),
     ("/widgets.js", JS, include_str!("../page/widgets.js")),
 ];
@@ -50,7 +53,7 @@ const LOG_LINES: usize = 500;
 
 struct Server {
     access: Access,
-    client: kube::Client,
+    client: watch::Receiver<kube::Client>,
     view: watch::Receiver<Arc<Rows>>,
     on_token: Box<dyn Fn(&str) + Send + Sync>,
 }
@@ -64,7 +67,7 @@ pub async fn serve(
     let (sender, view) = watch::channel(Arc::default());
     let server = Arc::new(Server {
         access: Access::new(),
-        client: sources.client.clone(),
+        client: sources.client.subscribe(),
         view,
         on_token,
     });
@@ -79,6 +82,7 @@ fn router(server: Arc<Server>) -> Router {
     let mut router = Router::new()
         .route("/rows", get(rows))
         .route("/logs", get(logs))
+        .route("/usage", get(usage))
         .route_layer(from_fn_with_state(server.clone(), require_session))
         .route("/session", post(session));
     for (path, media_type, text) in FILES {
@@ -187,7 +191,8 @@ async fn logs(
     ));
     let request = request.body(Vec::new().into()).ok().filter(|_| are_names);
     let request = request.ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
-    let response = server.client.send(request).await;
+    let client = server.client.borrow().clone();
+    let response = client.send(request).await;
     let response = response.map_err(|error| (StatusCode::BAD_GATEWAY, sources::message(&error)))?;
     Ok((
         response.status(),
@@ -195,4 +200,29 @@ async fn logs(
         Body::new(response.into_body()),
     )
         .into_response())
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    namespace: String,
+    pod: String,
+}
+
+/// Null for a pod that has not been measured.
+async fn usage(
+    State(server): State<Arc<Server>>,
+    Query(Pod { namespace, pod }): Query<Pod>,
+) -> Result<Json<Option<Value>>, StatusCode> {
+    let are_names = [&namespace, &pod]
+        .iter()
+        .all(|name| dns_subdomain_errors(name).is_empty());
+    let request = http::Request::get(format!(
+        "/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods/{pod}"
+    ));
+    let request = request.body(Vec::new()).ok().filter(|_| are_names);
+    let client = server.client.borrow().clone();
+    let metrics = client
+        .request(request.ok_or(StatusCode::BAD_REQUEST)?)
+        .await;
+    Ok(Json(metrics.ok().as_ref().map(pod_usage)))
 }

@@ -14,7 +14,8 @@ use serde_json::json;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::kinds::{self, CAUSES, Kind, NODE_METRICS, WORKLOADS};
+use crate::confidential::Confidential;
+use crate::kinds::{self, CAUSES, Kind, NETWORK, NODE_METRICS, POLICIES, WORKLOADS};
 use crate::row::{Level, Row, Rows};
 use crate::view;
 
@@ -29,7 +30,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The rows of one cluster, as one user sees it.
 pub struct Sources {
-    pub(crate) client: Client,
+    pub(crate) client: watch::Sender<Client>,
+    /// Lists collect them; watches do not.
+    confidential: Mutex<Confidential>,
     namespace: Option<String>,
     /// By source.
     rows: Mutex<BTreeMap<&'static str, Rows>>,
@@ -40,9 +43,16 @@ fn is_forbidden(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403)
 }
 
-pub(crate) fn message(error: &kube::Error) -> String {
+/// An error of the client in words; its own text has the names of Rust types.
+pub fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
+        kube::Error::Service(_) | kube::Error::HyperError(_) => {
+            let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| {
+                error.source()
+            });
+            causes.last().unwrap_or(error).to_string()
+        }
         error => error.to_string(),
     }
 }
@@ -55,7 +65,7 @@ fn notice(kind: &Kind, error: &kube::Error) -> Row {
     }
 }
 
-fn row(kind: &Kind, mut object: DynamicObject) -> Row {
+fn row(kind: &Kind, object: &mut DynamicObject) -> Row {
     object.metadata.managed_fields = None;
     object.data["metadata"] = json!(object.metadata);
     kind.row(&object.data)
@@ -65,7 +75,8 @@ impl Sources {
     /// Without a namespace: all of them or, for a user who may not list all pods, that of the kubeconfig's context.
     pub async fn new(client: Client, namespace: Option<String>) -> Self {
         let mut sources = Self {
-            client,
+            client: watch::Sender::new(client),
+            confidential: Mutex::default(),
             namespace,
             rows: Mutex::default(),
             changed: Notify::new(),
@@ -81,9 +92,18 @@ impl Sources {
             .await
             && is_forbidden(&error)
         {
-            sources.namespace = Some(sources.client.default_namespace().to_owned());
+            sources.namespace = Some(sources.client().default_namespace().to_owned());
         }
         sources
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        self.client.borrow().clone()
+    }
+
+    /// Moves all watches to another master. Those at a master that has lost power would never end by themselves.
+    pub fn switch_to(&self, client: Client) {
+        self.client.send_replace(client);
     }
 
     /// The only one that is shown.
@@ -133,8 +153,8 @@ impl Sources {
             plural: kind.plural.into(),
         };
         match namespace.filter(|_| kind.is_namespaced) {
-            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
-            None => Api::all_with(self.client.clone(), &resource),
+            Some(namespace) => Api::namespaced_with(self.client(), namespace, &resource),
+            None => Api::all_with(self.client(), &resource),
         }
     }
 
@@ -150,7 +170,14 @@ impl Sources {
                 Ok(page) => page,
                 Err(error) => return vec![notice(kind, &error)],
             };
-            rows.extend(page.items.into_iter().map(|object| row(kind, object)));
+            for mut object in page.items {
+                let row = row(kind, &mut object);
+                let failing_in = row.needs_attention().then_some(&*row.namespace);
+                self.confidential
+                    .lock()
+                    .collect(&object.data["spec"], failing_in);
+                rows.push(row);
+            }
             parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if parameters.continue_token.is_none() {
                 return rows;
@@ -169,35 +196,66 @@ impl Sources {
 
     /// Everything, once.
     pub async fn read(&self) -> Rows {
-        self.load(kinds::watched().chain([&NODE_METRICS]), self.namespace())
-            .await;
+        self.load(
+            kinds::watched().chain([&NODE_METRICS, &POLICIES]),
+            self.namespace(),
+        )
+        .await;
         self.view()
     }
 
-    /// The workloads that do not run, worst first. Pods and Events are read only for the first `explained` of them.
-    pub async fn failing_workloads(&self, explained: usize) -> Vec<Arc<Row>> {
-        let failing = || {
-            let rows = self.view().into_values();
-            let mut rows: Vec<_> = rows
-                .filter(|row| kinds::is_workload(row) && row.needs_attention())
-                .collect();
-            rows.sort_by_key(|row| std::cmp::Reverse(row.level));
-            rows
+    /// The values that the workloads which were read are given. One that is also the name of an object is no secret.
+    pub async fn confidential_values(&self) -> BTreeSet<String> {
+        let confidential = std::mem::take(&mut *self.confidential.lock());
+        let mut values = confidential.resolve(&self.client()).await;
+        for row in self.view().values() {
+            values.remove(&row.name);
+            values.remove(&row.namespace);
+        }
+        values
+    }
+
+    /// The workloads, pods without one, Services and Ingresses that were read and need attention, worst first.
+    pub fn failing(&self) -> Vec<Arc<Row>> {
+        let all = self.view();
+        let is_shown = |row: &Row| match row.kind {
+            "Pod" => !all
+                .get(&*row.owner)
+                .is_some_and(|owner| kinds::is_workload(owner)),
+            "Service" | "Ingress" => true,
+            _ => kinds::is_workload(row),
         };
-        self.load(WORKLOADS.iter(), self.namespace()).await;
-        let namespaces: BTreeSet<_> = failing()
+        let mut rows: Vec<_> = all
+            .values()
+            .filter(|row| row.needs_attention() && is_shown(row))
+            .cloned()
+            .collect();
+        rows.sort_by_key(|row| std::cmp::Reverse(row.level));
+        rows
+    }
+
+    /// Reads what [`Self::failing`] needs, and may be cancelled. Events and claims are read only for the first `explained` rows.
+    pub async fn read_failing(&self, explained: usize) {
+        let ([pods, causes @ ..], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
+        // Each kind follows those whose absence would make it look broken.
+        self.load(WORKLOADS.iter().chain([slices]), self.namespace())
+            .await;
+        self.load([pods, services].into_iter(), self.namespace())
+            .await;
+        self.load([ingresses].into_iter(), self.namespace()).await;
+        let namespaces: BTreeSet<_> = self
+            .failing()
             .iter()
             .take(explained)
             .map(|row| row.namespace.clone())
             .collect();
         for (at, namespace) in namespaces.iter().enumerate() {
             self.load(
-                CAUSES.iter().filter(|kind| kind.is_namespaced || at == 0),
+                causes.iter().filter(|kind| kind.is_namespaced || at == 0),
                 Some(namespace),
             )
             .await;
         }
-        failing()
     }
 
     /// Keeps `view` current, and never returns.
@@ -215,12 +273,16 @@ impl Sources {
                 sleep(BATCH).await;
             }
         };
-        futures::future::join3(
-            join_all(kinds::watched().map(|kind| self.keep_watching(kind))),
-            metrics,
-            publish,
-        )
-        .await;
+        let watches = async {
+            let mut switches = self.client.subscribe();
+            loop {
+                tokio::select! {
+                    _ = join_all(kinds::watched().map(|kind| self.keep_watching(kind))) => {}
+                    _ = switches.changed() => {}
+                }
+            }
+        };
+        futures::future::join3(watches, metrics, publish).await;
     }
 
     async fn keep_watching(&self, kind: &Kind) {
@@ -251,11 +313,11 @@ impl Sources {
         while let Some(event) = events.try_next().await? {
             match event {
                 Event::Init => listed.clear(),
-                Event::InitApply(object) => listed.push(row(kind, object)),
+                Event::InitApply(mut object) => listed.push(row(kind, &mut object)),
                 Event::InitDone => self.set(kind.name, std::mem::take(&mut listed)),
-                Event::Apply(object) => self.insert(kind.name, [row(kind, object)]),
-                Event::Delete(object) => self.change(kind.name, |rows| {
-                    drop(rows.remove(&*row(kind, object).key()))
+                Event::Apply(mut object) => self.insert(kind.name, [row(kind, &mut object)]),
+                Event::Delete(mut object) => self.change(kind.name, |rows| {
+                    drop(rows.remove(&*row(kind, &mut object).key()))
                 }),
             }
         }

@@ -1,5 +1,7 @@
 //! Joins rows: follows a workload that does not run to its pod, and that to its node, its claim or its last warning. Pure.
 
+mod network;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use crate::row::{Level, Row, Rows, key};
 
 /// The rows with their causes, and nodes with their usage.
 pub fn join(rows: &Rows) -> Rows {
-    let causes = Causes::new(rows);
+    let (causes, endpoints) = (Causes::new(rows), network::Endpoints::new(rows));
     let joined = |row: &Row| match row.kind {
         "Node" => {
             let usage = rows.get(&*key("NodeMetrics", "", &row.name))?;
@@ -16,10 +18,23 @@ pub fn join(rows: &Rows) -> Rows {
             node.fields.extend(usage.fields.clone());
             Some(node)
         }
+        "Service" => {
+            let warning = causes
+                .event(row, Level::Warning)
+                .filter(|_| row.needs_attention());
+            let why = warning.map_or_else(
+                || row.why.clone(),
+                |warning| format!("{}: {warning}", row.why),
+            );
+            Some(endpoints.service(row.clone().why(why)))
+        }
+        "Ingress" => Some(endpoints.ingress(row.clone())),
         _ if !row.needs_attention() => None,
         _ => Some(row.clone().why(causes.of(row)?)),
     };
-    let shown = rows.iter().filter(|(_, row)| row.kind != "NodeMetrics");
+    let shown = rows
+        .iter()
+        .filter(|(_, row)| !matches!(row.kind, "NodeMetrics" | "EndpointSlice"));
     shown
         .map(|(key, row)| {
             (
@@ -34,6 +49,8 @@ struct Causes<'a> {
     rows: &'a Rows,
     /// The last warning about each uid, or else its last Event. A name may have been another object's.
     events: HashMap<&'a str, &'a Row>,
+    /// Why the node stopped a container, by the pod's uid and the container's name.
+    stops: HashMap<(&'a str, &'a str), &'static str>,
     /// The worst pod of each workload. One that has failed and was replaced says least.
     pods: HashMap<&'a str, &'a Row>,
 }
@@ -55,8 +72,19 @@ impl<'a> Causes<'a> {
                 pod.text("created"),
             )
         });
+        let stops = events.iter().filter_map(|event| {
+            let failed = match event.status.as_str() {
+                "FailedPostStartHook" => "postStart hook",
+                "Killing" => ["liveness probe", "startup probe"]
+                    .into_iter()
+                    .find(|probe| event.why.contains(probe))?,
+                _ => return None,
+            };
+            Some(((event.text("uid"), event.text("container")), failed))
+        });
         Self {
             rows,
+            stops: stops.collect(),
             events: events
                 .into_iter()
                 .map(|event| (event.text("uid"), event))
@@ -75,7 +103,7 @@ impl<'a> Causes<'a> {
                 .node(row)
                 .or_else(|| self.claim(row))
                 .or_else(|| self.event(row, Level::Warning)),
-            "Pod" => self.claim(row),
+            "Pod" => self.claim(row).or_else(|| self.stop(row)),
             "PersistentVolumeClaim" if row.status == "Pending" => self.event(row, Level::Idle),
             _ if is_workload(row) => {
                 let Some(pod) = self.pods.get(row.key().as_str()) else {
@@ -94,6 +122,14 @@ impl<'a> Causes<'a> {
     fn event(&self, row: &Row, at_least: Level) -> Option<String> {
         let event = self.events.get(row.text("uid"))?;
         (event.level >= at_least).then(|| event.why.clone())
+    }
+
+    /// The exit code of a container that was sent SIGKILL or SIGTERM does not say why it was.
+    fn stop(&self, pod: &Row) -> Option<String> {
+        let failed = self.stops.get(&(pod.text("uid"), pod.text("failing")))?;
+        let (subject, code) = pod.why.split_once("exited with code ")?;
+        matches!(code, "137" | "143" | "0")
+            .then(|| format!("{subject}was stopped because its {failed} failed"))
     }
 
     fn node(&self, pod: &Row) -> Option<String> {
@@ -139,10 +175,12 @@ mod tests {
         let warning = |uid: &str| json!({"kind": "Event", "type": "Warning", "involvedObject": {"uid": uid}, "message": "warned"});
         let waiting = |reason: &str| {
             let (state, last) = (
-                json!({"waiting": {"reason": reason, "message": "no image"}}),
+                json!({"waiting": {"reason": reason, "message": "rpc error: code = Unknown desc = failed to pull: no image"}}),
                 json!({"terminated": {"reason": "OOMKilled"}}),
             );
-            pod(json!({"containerStatuses": [{"name": "c", "state": state, "lastState": last}]}))
+            pod(
+                json!({"containerStatuses": [{"name": "c", "image": "i", "state": state, "lastState": last}]}),
+            )
         };
         let pending = || {
             pod(
@@ -159,7 +197,7 @@ mod tests {
             (vec![evicted()], "evicted"),
             (vec![pending(), evicted(), claim.clone()], "0/1 nodes"),
             (vec![pending(), claim, warning("claim")], "claim data has no volume: warned"),
-            (vec![waiting("ErrImagePull"), warning("pod")], "container c cannot start: no image"),
+            (vec![waiting("ErrImagePull"), warning("pod")], "container c cannot pull i: no image"),
             (vec![waiting("CrashLoopBackOff")], "container c keeps restarting: it ran out of memory"),
             (vec![waiting("ContainerCreating"), warning("pod")], "warned"),
             (vec![waiting("ContainerCreating"), warning("earlier pod")], "waiting for its node to start it"),

@@ -7,12 +7,13 @@ use api_machinery::{ObjectExt, Status};
 use serde_json::Value;
 
 /// The fields below which an object of a built-in kind may have a secret. In a custom resource, that is all of `spec`.
-const CONFIDENTIAL: [&str; 7] = [
+const CONFIDENTIAL: [&str; 8] = [
     "annotations",
     "args",
     "binaryData",
     "command",
     "data",
+    "env",
     "stringData",
     "value",
 ];

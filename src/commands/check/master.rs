@@ -31,7 +31,13 @@ pub async fn check(url: &str, has_joined: bool) -> Vec<PreflightFailure> {
         Err(error) => Some(PreflightFailure {
             is_fatal: !has_joined,
             what: format!("cannot reach {url}: {}", error.root_cause()),
-            fix: "correct the URL, or run `xebec check` on that master".to_owned(),
+            fix: match url
+                .parse::<http::Uri>()
+                .is_ok_and(|url| url.port().is_none())
+            {
+                true => "add the port to the URL: masters listen on 6443".to_owned(),
+                false => "correct the URL, or run `xebec check` on that master".to_owned(),
+            },
         }),
     };
     Vec::from_iter(lack)

@@ -1,17 +1,19 @@
 //! What the server or agent on this machine reports, without the API.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Problems, TIMEOUT};
-use crate::cli::{ClusterArgs, DATA_DIR};
+use crate::cli::ClusterArgs;
 use crate::health_socket::{self, Report};
 use crate::service::Service;
 
+const WITNESS_DOWN: &str = "it does not respond. Fix: see `systemctl status xebec-witness` and `journalctl -u xebec-witness`";
+
+#[derive(Default)]
 pub struct Local {
     report: Option<Report>,
     /// The machine has a node and no master.
@@ -21,19 +23,15 @@ pub struct Local {
 }
 
 impl Local {
-    /// Also points `cluster` at this machine's data directory, if that is not the default one.
-    pub(super) async fn ask(cluster: &mut ClusterArgs, problems: &mut Problems) -> Self {
-        let installed = Service::configured().next();
-        let is_default = cluster.data_dir == Path::new(DATA_DIR);
-        if is_default {
-            let admin = cluster.kubeconfig.as_deref();
-            let admin = admin.filter(|file| file.ends_with("server/admin.kubeconfig"));
-            let named = admin.and_then(|file| Some(file.parent()?.parent()?.to_owned()));
-            let found = named.or_else(|| installed?.data_dir().ok());
-            cluster.data_dir = found.unwrap_or_else(|| DATA_DIR.into());
+    pub(super) async fn ask(cluster: &ClusterArgs, problems: &mut Problems) -> Self {
+        let (data_dir, is_default) = (cluster.data_dir(), cluster.data_dir.is_none());
+        // A context names one cluster of several, which need not be this machine's.
+        if cluster.context.is_some() && is_default {
+            return Self::default();
         }
-        let has = |part: &str| cluster.data_dir.join(part).exists();
-        let report = health_socket::ask(&cluster.data_dir).await;
+        let installed = Service::configured().next();
+        let has = |part: &str| data_dir.join(part).exists();
+        let report = health_socket::ask(&data_dir).await;
         let is_witness =
             !has("server") && (has("witness") || is_default && installed == Some(Service::WITNESS));
         let is_agent = match &report {
@@ -44,15 +42,17 @@ impl Local {
         };
         match &report {
             Some(Report { name, master, node }) => {
-let member = if is_witness { "witness" } else { "master" };
-for (role, found) in [(member, master), ("node", node)] {
+                let member = if is_witness { "witness" } else { "master" };
+                for (role, found) in [(member, master), ("node", node)] {
                     let who = format!("{role} {name}");
                     found.iter().flatten().for_each(|p| problems.add(&who, p));
                 }
             }
             // With a kubeconfig the question is about its cluster, of which this machine need not be part.
-            None if is_agent && cluster.kubeconfig.is_none() => add_healthz(problems).await,
-None if is_witness && cluster.kubeconfig.is_none() => problems.add("this witness", "it does not respond. Fix: see `systemctl status xebec-witness` and `journalctl -u xebec-witness`"),
+            None if is_agent && cluster.named_kubeconfig().is_none() => add_healthz(problems).await,
+            None if is_witness && cluster.named_kubeconfig().is_none() => {
+                problems.add("this witness", WITNESS_DOWN)
+            }
             None => {}
         }
         Self {
@@ -65,7 +65,7 @@ None if is_witness && cluster.kubeconfig.is_none() => problems.add("this witness
 
     /// Whether there is no kubeconfig, and a reason for that.
     pub fn expects_no_api(&self, cluster: &ClusterArgs) -> bool {
-        let has_no_api = (self.is_agent || self.is_witness) && cluster.kubeconfig.is_none();
+        let has_no_api = (self.is_agent || self.is_witness) && cluster.named_kubeconfig().is_none();
         !cluster.path().exists() && (has_no_api || self.has_problems)
     }
 

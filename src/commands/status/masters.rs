@@ -57,7 +57,10 @@ pub struct Master {
 }
 
 pub async fn ask(cluster: &ClusterArgs, client: &Client) -> Result<Vec<Master>> {
-    let members = in_time(member::list(client)).await?;
+    let mut members = in_time(member::list(client)).await?;
+    members
+        .members
+        .sort_by_key(|member| (member.witness, member.name.clone()));
     let (own, port) = (&members.own.id, cluster.port().await?);
     let asked = members.members.into_iter().map(|member| async move {
         let report = async {
@@ -92,13 +95,12 @@ fn api_url(member: &Member, port: u16) -> Result<String> {
 }
 
 /// The masters, and how far the store of each is.
-pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
+pub(super) fn table(masters: &[Master]) -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_header([
         "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
     ]);
     for master in masters {
-        master.add_problems(problems);
         let Master { member, report } = master;
         let [revision, term, size, snapshot] = match report {
             Ok((own, _)) => [
@@ -126,10 +128,16 @@ pub(super) fn table(masters: &[Master], problems: &mut Problems) -> Table {
             &snapshot,
         ]);
     }
+    table
+}
+
+pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
+    masters
+        .iter()
+        .for_each(|master| master.add_problems(problems));
     for difference in differences(masters) {
         problems.add("masters", difference);
     }
-    table
 }
 
 pub(super) fn differences(masters: &[Master]) -> Vec<String> {
@@ -141,6 +149,11 @@ pub(super) fn differences(masters: &[Master]) -> Vec<String> {
 }
 
 impl Master {
+    /// Whether it responds or, for a witness, has a heartbeat.
+    pub fn is_up(&self) -> bool {
+        self.report.is_ok() || self.member.problems.is_some()
+    }
+
     pub(super) fn add_problems(&self, problems: &mut Problems) {
         let Member { id, name, .. } = &self.member;
         let role = if self.member.witness {

@@ -37,17 +37,32 @@ pub fn table(nodes: &[Node]) -> Table {
         .load_preset(NOTHING)
         .set_header(["NODE", "STATUS", "ADDRESS", "VERSION"]);
     for node in nodes {
-        let status = node.status.as_ref();
-        let address = status.and_then(|s| s.addresses.as_ref()?.first());
-        let info = status.and_then(|s| s.node_info.as_ref());
+        let (name, address, version) = facts(node);
         table.add_row([
-            node.metadata.name.as_deref().unwrap_or_default(),
+            name,
             if is_ready(node) { "Ready" } else { "NotReady" },
-            address.map_or("", |address| address.address.as_str()),
-            info.map_or("", |info| info.kubelet_version.as_str()),
+            address,
+            version,
         ]);
     }
     table
+}
+
+pub fn json(node: &Node) -> serde_json::Value {
+    let (name, address, version) = facts(node);
+    serde_json::json!({"name": name, "ready": is_ready(node), "address": address, "version": version})
+}
+
+/// Name, address and version.
+fn facts(node: &Node) -> (&str, &str, &str) {
+    let status = node.status.as_ref();
+    let address = status.and_then(|s| s.addresses.as_ref()?.first());
+    let info = status.and_then(|s| s.node_info.as_ref());
+    (
+        node.metadata.name.as_deref().unwrap_or_default(),
+        address.map_or("", |address| address.address.as_str()),
+        info.map_or("", |info| info.kubelet_version.as_str()),
+    )
 }
 
 /// Leaves out a node that has `reported` its problems itself: that is fresher than its conditions.

@@ -10,19 +10,27 @@ use ui::{Level, Row};
 use super::masters::{self, Master};
 use super::{Problems, in_time};
 use crate::cli::ClusterArgs;
+use crate::commands::cluster::Connection;
+use crate::errors::is_forbidden;
 use crate::masters::CERTIFICATES_PATH;
 
 /// Certificates are renewed long before.
 const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-pub async fn all(cluster: &ClusterArgs, client: &Client, namespace: Option<&str>) -> Vec<Row> {
+pub async fn all(
+    cluster: &ClusterArgs,
+    connection: &Connection,
+    namespace: Option<&str>,
+) -> Vec<Row> {
+    let client = &connection.client;
     let (version, masters, certificates) = tokio::join!(
         in_time(async { Ok(client.apiserver_version().await?) }),
         masters::ask(cluster, client),
         in_time(certificates(client)),
     );
-    let api =
-        Row::new("Cluster", cluster.server().await.unwrap_or_default()).with("scope", namespace);
+    let api = Row::new("Cluster", &connection.server)
+        .with("scope", namespace)
+        .with("warning", masters.as_deref().ok().and_then(down));
     let mut rows = vec![match version {
         Ok(version) => api
             .status(Level::Ok, "Reachable")
@@ -46,9 +54,16 @@ pub async fn all(cluster: &ClusterArgs, client: &Client, namespace: Option<&str>
     rows
 }
 
+fn down(members: &[Master]) -> Option<String> {
+    let masters = members.iter().filter(|master| !master.member.witness);
+    let down = masters.clone().filter(|master| !master.is_up()).count();
+    let verb = if down == 1 { "is" } else { "are" };
+    (down > 0).then(|| format!("{down} of {} masters {verb} down.", masters.count()))
+}
+
 fn notice(kind: &str, error: &anyhow::Error) -> Row {
     let notice = Row::new("Notice", kind).why(error.root_cause().to_string());
-    match notice.why.contains("forbidden") {
+    match is_forbidden(error) {
         true => notice.status(Level::Idle, "Forbidden"),
         false => notice.status(Level::Error, "Unavailable"),
     }
@@ -61,7 +76,7 @@ fn of_master(master: &Master) -> Vec<Row> {
     let problems: Vec<_> = problems
         .0
         .iter()
-        .filter_map(|line| Some(line.split_once(": ")?.1))
+        .map(|(_, problem)| problem.as_str())
         .collect();
     let level = match report {
         _ if problems.is_empty() => Level::Ok,

@@ -1,39 +1,44 @@
-//! The workloads that do not run, and why. They are not the cluster's problems, and leave the exit status alone.
+//! What needs the attention of the cluster's users. None of it is a problem of the cluster, so it leaves the exit status alone.
 
-use comfy_table::{Table, presets::NOTHING};
-use kube::Client;
+use std::time::Duration;
+
+use addons::HeldBack;
+use anyhow::Result;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ListParams;
+use kube::{Api, Client};
 use ui::Sources;
 
-use super::TIMEOUT;
+use super::Status;
 
-const MAX_SHOWN: usize = 10;
+/// The text has so many workloads.
+pub const MAX_SHOWN: usize = 10;
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn show(client: &Client) {
-    let failing = async {
-        Sources::new(client.clone(), None)
-            .await
-            .failing_workloads(MAX_SHOWN)
-            .await
-    };
-    let Ok(failing) = tokio::time::timeout(TIMEOUT, failing).await else {
-        return println!("\nWorkloads: not listed in time; see `xebec ui`");
-    };
-    let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["WORKLOAD", "READY", "WHY"]);
-    for row in failing.iter().take(MAX_SHOWN) {
-        let name = format!("{} {}/{}", row.kind, row.namespace, row.name);
-        table.add_row([
-            &name,
-            row.text("ready"),
-            &row.why.replace(char::is_control, " "),
-        ]);
+pub(super) async fn add(status: &mut Status, client: &Client) {
+    let sources = Sources::new(client.clone(), None).await;
+    if tokio::time::timeout(TIMEOUT, sources.read_failing(MAX_SHOWN))
+        .await
+        .is_err()
+    {
+        status
+            .notes
+            .push("Not all workloads were listed in time; see `xebec ui`.".into());
     }
-    if !failing.is_empty() {
-        println!("\n{}", table.trim_fmt());
+    status.workloads = sources.failing();
+}
+
+/// The objects of add-ons that were not pruned.
+pub async fn held_back(client: &Client) -> Result<Vec<HeldBack>> {
+    let of_addons = ListParams::default()
+        .fields(&format!("type={}", addons::SECRET_TYPE))
+        .match_any();
+    let mut held = Vec::new();
+    for secret in Api::<Secret>::namespaced(client.clone(), "kube-system")
+        .list(&of_addons)
+        .await?
+    {
+        held.extend(addons::held_back(&serde_json::to_vec(&secret)?));
     }
-    if failing.len() > MAX_SHOWN {
-        println!(" and {} more; see `xebec ui`", failing.len() - MAX_SHOWN);
-    }
+    Ok(held)
 }

@@ -15,6 +15,7 @@ mod raw_client;
 mod recovery;
 mod software;
 mod store;
+mod tools;
 mod ui;
 mod upgrade;
 mod volumes;

@@ -8,7 +8,10 @@ use anyhow::{Result, ensure};
 use tests::{Cluster, binary, contains, eventually, python_clients, repository, run, token, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
-const CAUSES: [&str; 3] = [
+const CAUSES: [&str; 6] = [
+    "exited with code 4",
+    "no running pod matches its selector app=misspelled",
+    "its Service back does not exist",
     "exited with code 3",
     "Insufficient memory",
     "\"missing\" not found",

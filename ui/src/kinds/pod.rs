@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use api_machinery::{ColumnSet, KindTable, ObjectExt, Timestamp, columns_of};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::condition;
+use super::{condition, quantity};
 use crate::row::{Level, Row};
 
 /// Those of `kubectl get pods`: name, ready, status, and more.
@@ -38,6 +38,16 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         .with("node", pod.text(&["spec", "nodeName"]))
         .with("address", pod.text(&["status", "podIP"]))
         .with(
+            "images",
+            Value::from_iter(
+                containers
+                    .clone()
+                    .map(|container| container.text(&["image"])),
+            ),
+        )
+        .with("requests", resources(pod, "requests"))
+        .with("limits", resources(pod, "limits"))
+        .with(
             "containers",
             Value::from_iter(containers.map(|container| container.text(&["name"]))),
         )
@@ -47,6 +57,37 @@ pub fn describe(row: Row, pod: &Value) -> Row {
         )
         .with("claims", Value::from_iter(claims))
         .with("phase", pod.text(&["status", "phase"]))
+}
+
+/// For each container that has some, a text such as `web: cpu 100m, memory 64Mi`.
+fn resources(pod: &Value, field: &str) -> Value {
+    let texts = pod
+        .list(&["spec", "containers"])
+        .iter()
+        .filter_map(|container| {
+            let amounts = container.map(&["resources", field])?.iter();
+            let amounts = Vec::from_iter(
+                amounts.map(|(name, amount)| format!("{name} {}", amount.text(&[]))),
+            );
+            Some(format!(
+                "{}: {}",
+                container.text(&["name"]),
+                amounts.join(", ")
+            ))
+        });
+    texts.collect()
+}
+
+/// The cores and bytes of a PodMetrics object.
+pub fn usage(metrics: &Value) -> Value {
+    let sum = |name: &str| -> f64 {
+        metrics
+            .list(&["containers"])
+            .iter()
+            .filter_map(|container| quantity(&container["usage"][name]))
+            .sum()
+    };
+    json!({"cpu": sum("cpu"), "memory": sum("memory")})
 }
 
 fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
@@ -104,9 +145,34 @@ fn failure(container: &Value) -> Option<String> {
             "keeps restarting: it {}",
             ended(&container["lastState"]["terminated"])
         ),
+        "ErrImagePull" | "ImagePullBackOff" => format!(
+            "cannot pull {}: {}",
+            container.text(&["image"]),
+            pull_error(state.text(&["waiting", "message"]))
+        ),
         _ => format!("cannot start: {}", state.text(&["waiting", "message"])),
     };
     Some(format!("container {name} {what}"))
+}
+
+/// The cause, without the layers before it that each repeat the image's name.
+fn pull_error(mut message: &str) -> &str {
+    const LAYERS: [&str; 8] = [
+        "Back-off",
+        "ErrImagePull",
+        "rpc error",
+        "code = ",
+        "failed to pull",
+        "failed to resolve",
+        "failed to do",
+        "Head ",
+    ];
+    while LAYERS.iter().any(|layer| message.starts_with(layer))
+        && let Some((_, cause)) = message.split_once(": ")
+    {
+        message = cause;
+    }
+    message
 }
 
 /// Without the termination message, which is the program's own output.

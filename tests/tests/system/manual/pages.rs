@@ -212,7 +212,7 @@ fn told(machine: &Machine, both: bool) -> Result<()> {
     eventually("every master has the CA", WAIT_TIMEOUT, || {
         let printed = machine.run("xebec certificate status")?;
         ensure!(
-            printed.matches("these").count() == 3 && printed.contains("Trusted") == both,
+            printed.matches("up to date").count() == 3 && printed.contains("Trusted") == both,
             "{printed}"
         );
         Ok(())

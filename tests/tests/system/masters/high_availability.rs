@@ -403,7 +403,7 @@ fn a_new_ca_and_key_reach_every_master_and_break_nothing() -> Result<()> {
     masters[2].spawn(&[])?;
     eventually("every master has both", WAIT_TIMEOUT, || {
         let printed = masters[1].xebec(&["certificate", "status"])?;
-        ensure!(printed.matches("these").count() == 3, "{printed}");
+        ensure!(printed.matches("up to date").count() == 3, "{printed}");
         ensure!(printed.matches("Trusted").count() == 2, "{printed}");
         contains(&xebec(&["status", &old])?, "Trusted")
     })?;
@@ -445,7 +445,8 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
         for master in masters {
             let printed = master.xebec(&["certificate", "status"])?;
             ensure!(
-                !printed.contains("Trusted") && printed.matches("these").count() == masters.len(),
+                !printed.contains("Trusted")
+                    && printed.matches("up to date").count() == masters.len(),
                 "{printed}"
             );
             master.kubectl()?.run("get namespaces")?;

@@ -11,7 +11,7 @@ TIMEOUT_MS = 120_000
 FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 360, "height": 740}
-SECTIONS = ["Overview", "Workloads", "Pods", "Nodes", "Volumes", "Events", "Control plane"]
+SECTIONS = ["Overview", "Workloads", "Pods", "Services", "Nodes", "Volumes", "Events", "Control plane"]
 
 expect.set_options(timeout=TIMEOUT_MS)
 

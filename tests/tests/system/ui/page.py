@@ -13,6 +13,7 @@ CONTENT = {
     "Overview": ["leader", "node-1", "Insufficient memory"],
     "Workloads": ["exited with code 3", '"missing" not found', "Available"],
     "Pods": ["Running", "Pending"],
+    "Services": ["it has no external address", "its Service back does not exist", "Active"],
     "Nodes": ["node-1", re.compile(r"\d%")],
     "Volumes": ["unused", "5 MiB"],
     "Events": [],
@@ -42,10 +43,19 @@ def shows_everything_by_keyboard(page):
     shows(page, SCRIPT, "<img src=x", "<b>Bold</b>")
     assert page.locator("main :is(script, img, b)").count() == 0
     search(page, "Pods", "talker")
-    for key in ["Tab", "Tab", "Enter"]:
+    expect(page.get_by_role("cell", name="default")).to_be_visible()
+    for key in ["Tab"] * (2 + page.locator("th button:visible").count()) + ["Enter"]:
         page.keyboard.press(key)
+    shows(page, "xebec-example:1", "main: memory 64Mi", re.compile(r"cpu \d+m, memory"))
     expect(page.locator(".log")).to_contain_text(SCRIPT)
     fits(page)
+
+
+def sorts_all_problems(page):
+    page.get_by_role("link", name=re.compile(r"View all \d")).click()
+    for first in ["alone", "unmounted"]:
+        page.get_by_role("button", name=re.compile(r"^Name\b")).click()
+        expect(page.locator("tbody a").first).to_have_text(first)
 
 
 def is_live(page):
@@ -77,6 +87,8 @@ def rejects_strangers(page, link):
         ("GET", "/rows", {**own, "Sec-Fetch-Site": "same-site"}, 403),
         ("GET", "/", {"Host": f"other.example:{url.port}"}, 403),
         ("GET", logs + "../secrets", own, 400),
+        ("GET", "/usage?namespace=default&pod=a", {}, 401),
+        ("GET", "/usage?namespace=default&pod=../a", own, 400),
         ("GET", "/api/v1/secrets", own, 404),
         ("DELETE", "/rows", own, 405),
     ]:
@@ -115,6 +127,7 @@ with chromium() as page:
         shows(page, "Overview")
         assert "token" not in page.url
         page.reload()
+        sorts_all_problems(page)
         for size, scheme in [(DESKTOP, "light"), (PHONE, "dark")]:
             page.set_viewport_size(size)
             page.emulate_media(color_scheme=scheme)

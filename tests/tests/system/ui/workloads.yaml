@@ -12,6 +12,7 @@ spec:
         - name: main
           image: xebec-example:1
           command: [sh, -c, 'echo "<script>alert(1)</script>"; exec serve']
+          resources: {limits: {memory: 64Mi}}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -69,3 +70,20 @@ type: Warning
 reason: <b>Bold</b>
 message: <img src=x onerror=alert(1)>
 involvedObject: {kind: Role, namespace: default, name: <script>alert(1)</script>}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: alone}
+spec:
+  hostNetwork: true
+  containers: [{name: main, image: "xebec-example:1", command: [sh, -c, exit 4]}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: front}
+spec: {type: LoadBalancer, loadBalancerClass: example.com/absent, selector: {app: misspelled}, ports: [port: 80]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: site}
+spec: {defaultBackend: {service: {name: back, port: {number: 80}}}}

@@ -1,0 +1,62 @@
+//! Whether the cluster accepts the join token for this role. Nothing joins.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
+use kube::{Api, Client, Config};
+use node::{EnrollError, PreflightFailure};
+use serde_json::json;
+
+use crate::cli::install::Role;
+use crate::errors::describe;
+use crate::join_token::JoinToken;
+use crate::masters::PATH;
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure> {
+    let fix = format!(
+        "run `xebec token create --role {}` on a master",
+        role.service().role
+    );
+    match tokio::time::timeout(TIMEOUT, verify(role, url.trim_end_matches('/'), token)).await {
+        Ok(Ok(())) => Vec::new(),
+        Ok(Err(error)) => vec![PreflightFailure::fatal(describe(&error), fix)],
+        Err(_) => vec![PreflightFailure::warning(
+            format!("{url} did not verify the token in time"),
+            "run `xebec status` on that master",
+        )],
+    }
+}
+
+async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
+    let token: JoinToken = token.parse().context("--token")?;
+    // The secret goes only to a server whose CA the token names.
+    let ca = node::cluster_ca(url, &token.ca_hash).await?;
+    let mut config = Config::new(url.parse()?);
+    config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
+    config.auth_info.token = Some(token.bootstrap.to_string().into());
+    let spec = match role {
+        Role::Agent(_) => {
+            json!({"resourceAttributes": {"verb": "create", "group": "certificates.k8s.io", "resource": "certificatesigningrequests"}})
+        }
+        Role::Server(_) => json!({"nonResourceAttributes": {"verb": "post", "path": PATH}}),
+        Role::Witness(_) => {
+            json!({"nonResourceAttributes": {"verb": "post", "path": format!("{PATH}/witness")}})
+        }
+    };
+    let review: SelfSubjectAccessReview = serde_json::from_value(json!({"spec": spec}))?;
+    let review = match Api::all(Client::try_from(config)?)
+        .create(&Default::default(), &review)
+        .await
+    {
+        Err(kube::Error::Api(status)) if status.code == 401 => bail!(EnrollError::UnknownToken),
+        review => review?,
+    };
+    ensure!(
+        review.status.is_some_and(|status| status.allowed),
+        "the token is for another role"
+    );
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! `xebec report` with a marker in every place where a secret can stand, and with failures that quote them.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Cluster, contains, eventually};
+
+use super::Workstation;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
+/// Every secret begins with it. No pattern for credentials matches it.
+const MARKER: &str = "otter";
+const DROP_IN: &str = "
+# otter-comment
+node-name: from-the-drop-in
+token: otter-join
+etcd-s3-access-key: otter-access
+etcd-s3-secret-key: otter with otter spaces
+etcd-s3-session-token: otter-session
+etcd-s3-proxy: http://user:otter-proxy@127.0.0.1:1
+";
+/// What version 0.3 and an S3 server have left in the log.
+const OLD_LOG: &str = r#"
+hook failed error=command 'mysql -uroot -potter-old' exited with 1: otter-old
+spec.template: Invalid value: {"env":[{"name":"A","value":"otter-old"}]}: field is immutable
+upload failed: <AWSAccessKeyId>otter-access</AWSAccessKeyId> <AWSAccessKeyId>otter-environment</AWSAccessKeyId>
+"#;
+/// The report still says what is wrong.
+const FINDINGS: [&str; 12] = [
+    "executable file not found",
+    "postStart hook failed",
+    "Readiness probe failed",
+    "spec.template: Invalid value: field is immutable",
+    "not allowed: [redacted]",
+    "Pod default/mistyped",
+    "given [redacted]",
+    "from-the-drop-in",
+    "default via",
+    "== nftables\ntable",
+    "== NetworkPolicy (1 of 1)",
+    "== Service",
+];
+
+fn has_no_marker(report: &str) -> Result<()> {
+    let leaks = Vec::from_iter(report.lines().filter(|line| line.contains(MARKER)));
+    ensure!(
+        leaks.is_empty(),
+        "{} lines have a secret:\n{}",
+        leaks.len(),
+        leaks.join("\n")
+    );
+    Ok(())
+}
+
+#[test]
+fn the_report_has_no_secret_that_a_failure_quotes() -> Result<()> {
+    let mut cluster = Cluster::with_node()?;
+    let (kubectl, station) = (
+        cluster.kubectl()?,
+        Workstation::with_master(cluster.data_dir())?,
+    );
+    station.write("etc/xebec/server.yaml.d/s3.yaml", DROP_IN)?;
+    station.write(
+        "etc/xebec/server.env",
+        "AWS_ACCESS_KEY_ID=\"otter-environment\"\n",
+    )?;
+    station.write("old.log", OLD_LOG)?;
+    eventually("the objects", WAIT_TIMEOUT, || {
+        kubectl.run_with("apply -f -", include_str!("markers.yaml"))
+    })?;
+    fs::write(
+        cluster.data_dir().join("server/manifests/rejected.yaml"),
+        include_str!("rejected.yaml"),
+    )?;
+    eventually("the failures quote their secrets", WAIT_TIMEOUT, || {
+        let events = kubectl.run("get events -A")?;
+        [
+            "otter-secret",
+            "otter-probe",
+            "otter-template",
+            "FailedPostStartHook",
+            "ApplyFailed",
+        ]
+        .iter()
+        .try_for_each(|part| contains(&events, part))
+    })?;
+
+    let arguments = format!(
+        "report - --pod-logs --log-file old.log --log-file {}",
+        cluster.log().display()
+    );
+    eventually("all findings", WAIT_TIMEOUT, || {
+        let report = station.run(&arguments)?.ok()?;
+        // A leak is not waited out.
+        let outcome = has_no_marker(&report);
+        FINDINGS
+            .iter()
+            .filter(|_| outcome.is_ok())
+            .try_for_each(|part| contains(&report, part))?;
+        Ok(outcome)
+    })??;
+
+    // Without the API the values are not known, and the logs must be clean all the same.
+    cluster.stop()?;
+    has_no_marker(&station.says(&arguments, "executable file not found")?)?;
+    station.write(
+        "etc/xebec/server.yaml.d/broken.yaml",
+        "a: otter-broken\n  b: otter-broken\n",
+    )?;
+    has_no_marker(&station.says("report -", "this is not YAML")?)
+}

@@ -1,0 +1,102 @@
+//! The rows of Services, their endpoints, Ingresses and NetworkPolicies.
+
+use std::collections::BTreeSet;
+
+use api_machinery::ObjectExt;
+use serde_json::Value;
+
+use crate::row::{Level, Row, key};
+
+pub fn service(row: Row, service: &Value) -> Row {
+    let (spec, external) = (&service["spec"], external_addresses(service));
+    let kind = spec.text(&["type"]);
+    let row = match kind == "LoadBalancer" && external.is_empty() {
+        true => row
+            .status(Level::Warning, "Pending")
+            .why("it has no external address"),
+        false => row.status(Level::Ok, "Active"),
+    };
+    let ports = spec.list(&["ports"]).iter().map(|port| {
+        let node_port = port
+            .number(&["nodePort"])
+            .map(|number| format!(":{number}"));
+        format!(
+            "{}{}/{}",
+            port["port"],
+            node_port.unwrap_or_default(),
+            port.text(&["protocol"])
+        )
+    });
+    let selector = spec
+        .map(&["selector"])
+        .into_iter()
+        .flatten()
+        .filter(|_| kind != "ExternalName");
+    let selector =
+        Vec::from_iter(selector.map(|(label, value)| format!("{label}={}", value.text(&[]))));
+    let conditions = service.list(&["status", "conditions"]).iter();
+    row.with("type", kind)
+        .with(
+            "address",
+            spec["externalName"].as_str().or(spec["clusterIP"].as_str()),
+        )
+        .with("external", external)
+        .with("ports", Value::from_iter(ports))
+        .with("selector", selector.join(","))
+        .with("trafficPolicy", spec.text(&["externalTrafficPolicy"]))
+        .with(
+            "conditions",
+            Value::from_iter(conditions.map(|condition| condition.text(&["message"]))),
+        )
+}
+
+pub fn endpoint_slice(mut row: Row, slice: &Value) -> Row {
+    row.owner = key(
+        "Service",
+        &row.namespace,
+        slice
+            .label("kubernetes.io/service-name")
+            .unwrap_or_default(),
+    );
+    let endpoints = slice.list(&["endpoints"]);
+    let ready = endpoints
+        .iter()
+        .filter(|endpoint| endpoint["conditions"]["ready"] != false);
+    row.with("ready", ready.count())
+        .with("total", endpoints.len())
+}
+
+pub fn ingress(row: Row, ingress: &Value) -> Row {
+    let (spec, external) = (&ingress["spec"], external_addresses(ingress));
+    let row = match external.is_empty() {
+        true => row
+            .status(Level::Warning, "Pending")
+            .why("no ingress controller has given it an address"),
+        false => row.status(Level::Ok, "Active"),
+    };
+    let rules = spec.list(&["rules"]).iter();
+    let backends = rules
+        .clone()
+        .flat_map(|rule| rule.list(&["http", "paths"]))
+        .map(|path| &path["backend"]);
+    let services = backends
+        .chain([&spec["defaultBackend"]])
+        .filter_map(|backend| backend["service"]["name"].as_str());
+    row.with("class", spec.text(&["ingressClassName"]))
+        .with(
+            "hosts",
+            Value::from_iter(rules.map(|rule| rule["host"].as_str().unwrap_or("*"))),
+        )
+        .with("external", external)
+        .with("services", Value::from_iter(BTreeSet::from_iter(services)))
+}
+
+pub fn policy(row: Row, policy: &Value) -> Row {
+    row.with("spec", policy["spec"].clone())
+}
+
+fn external_addresses(object: &Value) -> Vec<&str> {
+    let all = object.list(&["status", "loadBalancer", "ingress"]).iter();
+    all.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()))
+        .collect()
+}

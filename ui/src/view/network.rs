@@ -1,0 +1,82 @@
+//! Joins a Service with its endpoints, and an Ingress with its Services. Pure.
+
+use std::collections::HashMap;
+
+use crate::row::{Level, Row, Rows, key};
+
+pub struct Endpoints<'a> {
+    rows: &'a Rows,
+    /// The numbers of ready endpoints and of all endpoints, by the key of their Service.
+    counts: HashMap<&'a str, (u64, u64)>,
+}
+
+impl<'a> Endpoints<'a> {
+    pub fn new(rows: &'a Rows) -> Self {
+        let mut counts = HashMap::<_, (u64, u64)>::new();
+        for slice in rows.values().filter(|row| row.kind == "EndpointSlice") {
+            let (ready, total) = counts.entry(slice.owner.as_str()).or_default();
+            *ready += slice.fields["ready"].as_u64().unwrap_or(0);
+            *total += slice.fields["total"].as_u64().unwrap_or(0);
+        }
+        Self { rows, counts }
+    }
+
+    /// Nothing is concluded from the absence of what could not be read.
+    fn was_read(&self, kind: &str) -> bool {
+        !self.rows.contains_key(&*key("Notice", "", kind))
+    }
+
+    fn of(&self, service: &Row) -> Option<(u64, u64)> {
+        // Without a selector it may be served in another way, as the cluster DNS is.
+        let expects_some =
+            !service.text("selector").is_empty() || service.text("type") == "LoadBalancer";
+        let counts = self
+            .counts
+            .get(&*service.key())
+            .copied()
+            .filter(|(_, total)| *total > 0);
+        counts
+            .or(expects_some.then_some((0, 0)))
+            .filter(|_| self.was_read("EndpointSlice"))
+    }
+
+    pub fn service(&self, service: Row) -> Row {
+        let Some((ready, total)) = self.of(&service) else {
+            return service;
+        };
+        let service = service.with("ready", format!("{ready}/{total}"));
+        let why = match (ready, total, service.text("selector")) {
+            (1.., ..) => return service,
+            (_, 0, "") => "it has no selector and no endpoints".to_owned(),
+            (_, 0, selector) => format!("no running pod matches its selector {selector}"),
+            _ => "none of its endpoints is ready".to_owned(),
+        };
+        warn(service, "No endpoints", why)
+    }
+
+    pub fn ingress(&self, ingress: Row) -> Row {
+        let names = ingress.fields["services"]
+            .as_array()
+            .filter(|_| self.was_read("Service"));
+        let why = names.into_iter().flatten().find_map(|name| {
+            let name = name.as_str()?;
+            match self.rows.get(&*key("Service", &ingress.namespace, name)) {
+                None => Some(format!("its Service {name} does not exist")),
+                Some(service) => (self.of(service)?.0 == 0)
+                    .then(|| format!("its Service {name} has no ready endpoints")),
+            }
+        });
+        match why {
+            Some(why) => warn(ingress, "No backend", why),
+            None => ingress,
+        }
+    }
+}
+
+fn warn(mut row: Row, status: &str, why: String) -> Row {
+    if !row.needs_attention() {
+        return row.status(Level::Warning, status).why(why);
+    }
+    row.why += &format!("; {why}");
+    row
+}
