@@ -1,7 +1,6 @@
 //! `xebec ctr` and `xebec crictl`: the installed client, aimed at the node's containerd.
 
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};

@@ -19,8 +19,8 @@ const COMMANDS: [(&str, &str); 9] = [
     ("certificate status", "service-account key"),
     ("secrets-encrypt status", "SECRETS"),
     (
-        "explain-connection default/a default/b --port 80",
-        "default/a",
+        "explain-connection other/a other/b --port 80",
+        "pod other/a not found",
     ),
     (
         "upgrade --rollback --dry-run --skip absent",

@@ -1,20 +1,20 @@
 //! Clients that share no code with client-go use every kind of stream: exec, attach, copy, logs, port-forward and watch. Needs root.
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Cluster, cache, eventually, repository, run};
+use tests::{Cluster, cache, eventually, python_clients, repository, run};
 
 /// Runs a command in `clients/`, against a cluster with the pod of `pod.yaml`.
-fn passes(program: &str, arguments: &str) -> Result<()> {
+fn passes(program: impl AsRef<OsStr>, libraries: &str, arguments: &str) -> Result<()> {
     let installed = cache().context("no home directory")?.join("clients");
     ensure!(
         installed.join(".installed").exists(),
         "run scripts/setup-clients.sh"
     );
-    let folder: PathBuf = repository().join("tests/tests/system/long/clients");
+    let folder = repository().join("tests/tests/system/long/clients");
     let (cluster, home) = (Cluster::with_node()?, tempfile::tempdir()?);
     let (kubectl, pod) = (
         cluster.kubectl()?,
@@ -32,8 +32,8 @@ fn passes(program: &str, arguments: &str) -> Result<()> {
         .env("ANSIBLE_REMOTE_TMP", home.path())
         .env("LC_ALL", "C.UTF-8")
         .env("no_proxy", "*")
-        .env("PYTHONPATH", installed.join("python"))
-        .env("NODE_PATH", installed.join("node_modules"))
+        .env("PYTHONPATH", installed.join(libraries))
+        .env("NODE_PATH", installed.join(libraries))
         .env("KUBECONFIG", cluster.kubeconfig());
     print!("{}", run(&mut command, "")?.ok()?);
     Ok(())
@@ -41,15 +41,18 @@ fn passes(program: &str, arguments: &str) -> Result<()> {
 
 #[test]
 fn the_python_client_works() -> Result<()> {
-    passes("python3", "python_client.py")
+    passes("python3", "python", "python_client.py")?;
+    passes("python3", "new-python", "python_client.py")
 }
 
 #[test]
 fn the_javascript_client_works() -> Result<()> {
-    passes("node", "javascript_client.mjs")
+    // The client needs a newer Node.js than Debian has, and Playwright brings one.
+    let node = python_clients("playwright")?.join("playwright/driver/node");
+    passes(node, "node_modules", "javascript_client.mjs")
 }
 
 #[test]
 fn ansible_works() -> Result<()> {
-    passes("python3", "-m ansible playbook playbook.yaml")
+    passes("python3", "python", "-m ansible playbook playbook.yaml")
 }

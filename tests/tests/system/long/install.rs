@@ -96,7 +96,9 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
         "xebec install agent --server https://{}:6443 --token K10{:064}::abcdef.0123456789abcdef",
         reader.master, 0
     );
-    contains(&node.fail(&wrong)?, "xebec-agent has exited")?;
+    contains(&node.fail(&wrong)?, "not ready: token")?;
+    let unchecked = format!("{wrong} --skip-checks");
+    contains(&node.fail(&unchecked)?, "xebec-agent has exited")?;
     reader.join(first, node, 0)?;
     reader.join(first, second, 1)?;
     eventually("each machine runs its pod", WAIT_TIMEOUT, || {

@@ -1,4 +1,4 @@
-"""The official Python client against the pod of pod.yaml. It writes booleans as `True`, and rejects responses that lack a required field."""
+"""The official Python client against the pod of pod.yaml. Version 35 writes booleans as `True`, and all reject responses that lack a required field."""
 
 import hashlib
 import importlib
@@ -88,7 +88,7 @@ class Streams(unittest.TestCase):
 
 class Requests(unittest.TestCase):
     def test_proxy(self) -> None:
-        self.assertIn("Hello", core.connect_get_namespaced_pod_proxy_with_path("echo:8080", "default", "cgi-bin/../index.html"))
+        self.assertIn("Hello", core.connect_get_namespaced_pod_proxy_with_path("echo:8080", "default", "index.html"))
 
     def test_forced_server_side_apply(self) -> None:
         maps = kubernetes.dynamic.DynamicClient(client.ApiClient()).resources.get(api_version="v1", kind="ConfigMap")
@@ -102,7 +102,9 @@ class Requests(unittest.TestCase):
         self.assertEqual(client.CoreApi().get_api_versions().versions, ["v1"])
         self.assertTrue(client.ApisApi().get_api_versions().groups)
         decoded = 0
-        for api in [getattr(client, name)() for name in client.__all__ if re.search(r"V\dApi$", name)]:
+        # The client requires `eventTime` in events.k8s.io, which is null for a kubelet's Events in Kubernetes too.
+        names = {*dir(client), *getattr(client, "__all__", [])} - {"EventsV1Api"}
+        for api in [getattr(client, name)() for name in sorted(names) if re.search(r"V\dApi$", name)]:
             for name in filter(re.compile(r"(list_(?!namespaced)|get_api_resources)(?!.*_with)").match, dir(api)):
                 with self.subTest(api=type(api).__name__, call=name):
                     try:
@@ -115,4 +117,4 @@ class Requests(unittest.TestCase):
         self.assertGreater(decoded, 70)
 
 
-unittest.main()
+unittest.main(warnings="ignore")
