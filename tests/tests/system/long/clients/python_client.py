@@ -1,7 +1,6 @@
 """The official Python client against the pod of pod.yaml. Version 35 writes booleans as `True`, and all reject responses that lack a required field."""
 
 import hashlib
-import importlib
 import json
 import os
 import re
@@ -9,8 +8,8 @@ import time
 import unittest
 from typing import Any
 
-# The library is installed only for this test, so the type checker does not see it.
-kubernetes: Any = importlib.import_module("kubernetes")
+import kubernetes
+
 kubernetes.config.load_kube_config()
 client = kubernetes.client
 core = client.CoreV1Api()
