@@ -33,6 +33,7 @@ pub mod security;
 pub mod snapshot;
 pub mod state;
 pub mod store_auth;
+pub mod timers;
 pub mod ui;
 pub mod upgrade;
 pub mod witness;
@@ -282,6 +283,8 @@ pub struct ServerArgs {
     pub audit: audit::AuditArgs,
     #[command(flatten, next_help_heading = "Datastore")]
     pub quota: state::QuotaArgs,
+    #[command(flatten)]
+    pub timers: timers::TimerArgs,
     #[command(flatten, next_help_heading = "Snapshots")]
     pub snapshots: snapshot::ScheduleArgs,
     #[command(flatten, next_help_heading = "Metrics")]

@@ -63,8 +63,8 @@ async fn report(store: &Store, server: &Path, check: &Check) {
 /// Cause and fix.
 fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     let path = server.display();
-    if disk.age > STALE_AFTER {
-        let cause = format!("the disk of {path} has not responded for {STALE_AFTER:?}");
+    if disk.age > STALE_AFTER || disk.hung.is_some() {
+        let cause = format!("the disk of {path} has not responded for several seconds");
         return Some((cause, "check that disk, and the kernel log".to_owned()));
     }
     if !disk.is_low {

@@ -23,6 +23,7 @@ use super::join::{JoinRequest, JoinResponse};
 use super::member::{peer_url, runs};
 use super::{CertificatesApi, PATH, encryption, settings, witness};
 use crate::backups;
+use crate::redundancy::Redundancy;
 
 use crate::join_token::BootstrapToken;
 
@@ -122,6 +123,7 @@ impl Masters {
                 "raftTerm": own.raft_term,
                 "raftAppliedIndex": own.raft_applied_index,
                 "dbSizeBytes": own.db_size,
+                "redundancy": Redundancy::of(&self.store),
                 "settings": (self.fingerprints)(),
                 "snapshots": self.snapshots.as_ref().map(|report| report.borrow().with_on_demand()),
             },

@@ -27,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Each master's key is its name below this.
 pub(super) const PREFIX: &str = "/xebec/masters/";
-/// How long a sign holds, seconds; the store raises what is below its own minimum.
-const TTL_SECONDS: i64 = 2;
+/// How many election timeouts a lease lasts, so that it grows with the distance between masters.
+const TTL_ELECTIONS: f64 = 2.0;
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// A master that takes no connection within this is not counted for now.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ async fn keep_one(
             tokio::time::sleep(RENEW_EVERY).await;
         }
     }
-    let ttl = TTL_SECONDS;
+    let ttl = (store.health().election_timeout.as_secs_f64() * TTL_ELECTIONS).ceil() as i64;
     *lease = store
         .lease_grant(LeaseGrantRequest { id: 0, ttl })
         .await?
@@ -133,6 +133,8 @@ pub fn keep_watching(store: Store, health: &Health) -> LivingMasters {
 struct Heartbeats {
     masters: BTreeMap<String, SocketAddr>,
     silent: BTreeSet<String>,
+    /// The longest round trip to another member.
+    round_trip: Duration,
 }
 
 impl Heartbeats {
@@ -160,10 +162,11 @@ impl Heartbeats {
 
     /// Asks those masters and notes who does not respond.
     async fn ask(&mut self, names: Vec<String>) {
+        let limit = RESPONSE_TIMEOUT + 2 * self.round_trip;
         let asked = names.into_iter().filter_map(|name| {
             let address = *self.masters.get(&name)?;
             Some(async move {
-                let responds = tokio::time::timeout(RESPONSE_TIMEOUT, responds(address)).await;
+                let responds = tokio::time::timeout(limit, responds(address)).await;
                 (name, matches!(responds, Ok(Ok(()))))
             })
         });
@@ -216,6 +219,11 @@ async fn watch_once(
     let mut led = false;
     loop {
         let leads = leadership.borrow_and_update().is_leader;
+        let members = store.health().members.into_iter();
+        heartbeats.round_trip = members
+            .filter_map(|member| member.round_trip)
+            .max()
+            .unwrap_or_default();
         if leads && !led {
             heartbeats
                 .ask(heartbeats.masters.keys().cloned().collect())

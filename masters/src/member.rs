@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
+use health::Health;
 use pki::StoreTls;
-use raft_store::{Bootstrap, Config, Leadership, OpenError, PeerTls, Store, Tcp};
-use tokio::sync::watch;
+use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
 
 use super::fencing::{Fenced, PeerPort};
 use super::rejoin;
 
-/// A wait for a majority that is longer than an election is explained, and then again and again.
-const FIRST_ADVICE: Duration = Duration::from_secs(10);
-const ADVICE_PERIOD: Duration = Duration::from_secs(60);
+/// A store that takes longer to open fails a check.
+const SLOW_OPEN: Duration = Duration::from_secs(5);
+const RECOVERY_ADVICE: &str = "If no majority of the masters has good data, run `xebec cluster reset` on a master that has, or else \
+    `xebec cluster restore SNAPSHOT` (docs/disaster-recovery.md)";
 /// A member that takes no connection within this is not running.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// Where other masters reach this one's member.
 pub fn peer_url(address: IpAddr, port: u16) -> String {
@@ -52,6 +52,41 @@ pub(crate) async fn runs(member: &raft_store::Member) -> bool {
     false
 }
 
+/// Raft timers that flags have fixed. Without them, the timers follow the round trip between members.
+#[derive(Clone, Copy)]
+pub struct Timers {
+    pub heartbeat: Duration,
+    pub election_timeout: Duration,
+}
+
+/// Opens the member of a master or witness. `advice` is the way out if its data is wrong and no majority can repair it.
+pub(crate) async fn open_verifying(
+    mut config: Config,
+    timers: Option<Timers>,
+    advice: &str,
+    health: &Health,
+) -> Result<Store, OpenError> {
+    let mut options = raft_store::Options::default();
+    options.hash_check_interval = Some(raft_store::limits::HASH_CHECK_INTERVAL);
+    options.recovery_advice = advice.to_owned();
+    if let Some(timers) = timers {
+        options.fixed_timers = true;
+        (config.heartbeat, config.election_timeout) = (timers.heartbeat, timers.election_timeout);
+    }
+    let check = health.check(
+        "store-open",
+        "the log says what it waits for; a repair needs the other members running",
+    );
+    let mut opened = Store::open_with(config, options);
+    if let Ok(opened) = tokio::time::timeout(SLOW_OPEN, &mut opened).await {
+        return opened;
+    }
+    check.fail(
+        "the datastore is not open yet: it replays its log, or waits for disk space or a repair",
+    );
+    opened.await.inspect(|_| check.pass())
+}
+
 /// The member's settings from the flags.
 pub struct Member<'a> {
     pub name: &'a str,
@@ -62,7 +97,9 @@ pub struct Member<'a> {
     pub client_port: u16,
     /// 0 for none.
     pub quota_bytes: u64,
+    pub timers: Option<Timers>,
     pub fenced: &'a Fenced,
+    pub health: &'a Health,
 }
 
 impl Member<'_> {
@@ -111,7 +148,7 @@ pub async fn open(
         server: server.to_owned(),
         fenced: member.fenced.clone(),
     }));
-    let store = Store::open(config).await.map_err(|error| match error {
+    let store = open_verifying(config, member.timers, RECOVERY_ADVICE, member.health).await.map_err(|error| match error {
         OpenError::Removed { .. } => removed(server, &error.to_string()),
         OpenError::Listen { .. } => Error::new(error).context(
             "--store-peer-port: is another master running on this address? With 0, no other master can join",
@@ -154,54 +191,6 @@ pub async fn reset(server: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a majority of the masters agrees: before, nothing can be read.
-///
-/// A member that cannot go on waits forever: the store reports why it stopped.
-pub async fn await_majority(store: &Store) {
-    tokio::select! {
-        () = majority(store.leadership(), || store.read_index()) => {}
-        () = advise(store) => {}
-    }
-}
-
-async fn advise(store: &Store) {
-    tokio::time::sleep(FIRST_ADVICE).await;
-    loop {
-        let status = store.status();
-        let others = status
-            .members
-            .iter()
-            .filter(|member| member.id != status.member_id);
-        let others = others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
-        tracing::warn!(
-            others = others.collect::<Vec<_>>().join(" "),
-            "no majority of the masters responds: start the others. If they are lost or have new addresses, run `xebec cluster \
-             reset` on one master, then `xebec cluster rejoin --join https://THAT_MASTER:6443` on each other one"
-        );
-        tokio::time::sleep(ADVICE_PERIOD).await;
-    }
-}
-
-async fn majority<F>(mut leadership: watch::Receiver<Leadership>, mut read_index: impl FnMut() -> F)
-where
-    F: Future<Output = Result<i64, raft_store::Error>>,
-{
-    let mut logged = false;
-    loop {
-        if leadership.borrow_and_update().leader.is_some() && read_index().await.is_ok() {
-            return;
-        }
-        if !logged {
-            tracing::info!("waiting for a majority of the masters");
-            logged = true;
-        }
-        // A read also times out under a leader that stays, while this member catches up.
-        if let Ok(Err(_)) = tokio::time::timeout(READ_RETRY, leadership.changed()).await {
-            return std::future::pending().await;
-        }
-    }
-}
-
 /// Two masters stand still when one is lost.
 pub fn warn_about_two(store: &Store) {
     let status = store.status();
@@ -238,23 +227,4 @@ fn removed(server: &Path, why: &str) -> Error {
         "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",
         rejoin::command(server)
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_start_goes_on_after_a_slow_catch_up_under_the_same_leader() {
-        let (_stays, leadership) = watch::channel(Leadership {
-            leader: Some(1),
-            ..Leadership::default()
-        });
-        let mut reads = vec![Ok(1), Err(raft_store::Error::TimeoutApplied)];
-        let started = majority(leadership, || std::future::ready(reads.pop().unwrap()));
-        tokio::time::timeout(Duration::from_secs(60), started)
-            .await
-            .unwrap();
-        assert!(reads.is_empty());
-    }
 }

@@ -10,6 +10,8 @@ use etcd_api::Front;
 use health::Health;
 use raft_store::{AlarmKind, Member, Store};
 
+use crate::redundancy::Redundancy;
+
 /// How soon Prometheus can find a master that has joined.
 const TARGETS_PERIOD: Duration = Duration::from_secs(3);
 
@@ -68,6 +70,21 @@ impl Metrics {
 
     fn store(&self, page: &mut Page) {
         self.front.write_metrics(page);
+        let redundancy = Redundancy::of(&self.store);
+        for (name, help, value) in [
+            (
+                "xebec_store_voters",
+                "Masters and witnesses that vote",
+                redundancy.voters,
+            ),
+            (
+                "xebec_store_failure_tolerance",
+                "How many more members may fail before writes stop",
+                redundancy.failure_tolerance(),
+            ),
+        ] {
+            page.single(name, Gauge, help, &[], value as f64);
+        }
         let name = "xebec_master_up";
         page.family(name, Gauge, "Whether a master or witness renews its lease");
         for member in self.members() {

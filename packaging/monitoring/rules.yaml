@@ -19,6 +19,55 @@ spec:
       annotations:
         summary: A master is down.
         description: "{{ $labels.master }} does not renew its lease. Start it, or remove it with `xebec member remove`."
+    - alert: XebecTwoVoters
+      expr: max by (cluster) (xebec_store_voters) == 2
+      for: 30m
+      labels: {severity: warning}
+      annotations:
+        summary: The cluster has two voters, and stops when either fails.
+        description: "Add a master or a witness."
+    - alert: XebecNoFailureTolerance
+      expr: max by (cluster) (xebec_store_failure_tolerance) == 0 and max by (cluster) (xebec_store_voters) > 2
+      for: 15m
+      labels: {severity: critical}
+      annotations:
+        summary: The loss of one more master would stop all writes.
+        description: "Stop no master. `xebec status` names the member that is not healthy."
+    - alert: XebecMemberDiskHung
+      expr: max by (cluster, member) (xebec_store_member_disk_hung_seconds) > 0
+      for: 1m
+      labels: {severity: critical}
+      annotations:
+        summary: The disk of a master or witness finishes no sync.
+        description: "Check the disk and the kernel log of member {{ $labels.member }}."
+    - alert: XebecMemberLagging
+      expr: max by (cluster, member) (xebec_store_member_lag_seconds and xebec_store_member_responds == 1) > 10
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: A master or witness is more than 10 s behind.
+        description: "Give member {{ $labels.member }} a faster disk or link."
+    - alert: XebecMemberDistant
+      expr: max by (cluster, member) (xebec_store_member_round_trip_seconds) > 0.66
+      for: 10m
+      labels: {severity: warning}
+      annotations:
+        summary: A round trip between members takes well over 600 ms.
+        description: "Give member {{ $labels.member }} a faster link, or move it."
+    - alert: XebecMemberHashMismatch
+      expr: max by (cluster, member) (xebec_store_member_hash_mismatch) == 1
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: Members differ in their data, and no majority shows which is right.
+        description: "Member {{ $labels.member }} is among them. Run `xebec status`."
+    - alert: XebecMemberRepaired
+      expr: time() - max by (cluster, member) (xebec_store_member_last_repair_timestamp_seconds > 0) < 86400
+      for: 1m
+      labels: {severity: warning}
+      annotations:
+        summary: A master or witness has replaced its data within the last day.
+        description: "`xebec status` shows why member {{ $labels.member }} did, and where its old data is."
     - alert: XebecNoLeader
       expr: etcd_server_has_leader{job="kube-etcd"} == 0
       for: 1m

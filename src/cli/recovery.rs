@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::s3::S3Args;
+use super::{ClusterArgs, Output};
 
 /// `xebec cluster`.
 #[derive(Args, Debug, Clone)]
@@ -61,11 +62,10 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "NAME")]
     pub unset: Vec<String>,
     /// Output format.
-    #[arg(long, short, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
-    pub output: String,
-    /// Kubeconfig of the cluster [default: the master's admin kubeconfig].
-    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
-    pub kubeconfig: Option<PathBuf>,
+    #[arg(long, short, value_name = "FORMAT", value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {

@@ -32,6 +32,8 @@ pub struct WitnessArgs {
     /// Raft peer port; fixed once it has joined.
     #[arg(long, value_name = "PORT", default_value_t = 2380, value_parser = clap::value_parser!(u16).range(1..))]
     pub store_peer_port: u16,
+    #[command(flatten)]
+    pub timers: super::timers::TimerArgs,
     #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }

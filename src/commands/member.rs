@@ -54,6 +54,8 @@ pub struct Own {
     /// By flag, the digests of the settings that all masters must share.
     pub settings: Option<BTreeMap<String, String>>,
     pub snapshots: Option<crate::backups::Report>,
+    /// Masters before 0.4 report none.
+    pub redundancy: Option<masters::redundancy::Redundancy>,
 }
 
 impl Members {

@@ -19,19 +19,21 @@ use crate::masters::{self, Restore};
 const TOKEN_TTL: &str = "1h";
 
 pub async fn run(args: RecoveryArgs) -> Result<()> {
-    let master = LocalMaster::find(args.data_dir.as_deref())?;
-    let cluster = ClusterArgs::at(&master.data_dir);
+    let find = || LocalMaster::find(args.data_dir.as_deref());
     match args.command {
-        RecoveryCommand::Settings(args) => return settings::run(cluster, args).await,
-        RecoveryCommand::Promote => return settings::promote(&cluster).await,
+        RecoveryCommand::Settings(args) => return settings::run(args).await,
+        RecoveryCommand::Promote => {
+            return settings::promote(&ClusterArgs::at(&find()?.data_dir)).await;
+        }
         RecoveryCommand::Restore { file, token, s3 } => {
+            let master = find()?;
             let prepared = prepare(&master, file, parse(token)?, &s3).await;
             restore(&master, prepared.context("nothing was restored")?).await?;
         }
-        RecoveryCommand::Reset => reset(&master).await?,
-        RecoveryCommand::Rejoin { join, token } => rejoin(&master, join, parse(token)?).await?,
+        RecoveryCommand::Reset => reset(&find()?).await?,
+        RecoveryCommand::Rejoin { join, token } => rejoin(&find()?, join, parse(token)?).await?,
     }
-    match master.is_service() {
+    match find()?.is_service() {
         true => println!("This master is ready."),
         false => println!("Start `xebec server` with its usual flags."),
     }

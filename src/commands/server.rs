@@ -11,7 +11,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api_server::TASK_FIX;
@@ -35,9 +34,6 @@ use crate::masters::{self, settings};
 use crate::process::{self, StopSignals, notify_ready, notify_stopping};
 use crate::service::Service;
 use crate::{backups, data_dir, health_socket, logging, machine};
-
-/// What an election takes at most.
-const ELECTION: Duration = Duration::from_secs(3);
 
 /// What the flags leave open, found out.
 struct Identified {
@@ -85,6 +81,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }
     args.expected_settings()?;
     args.inflight.check()?;
+    args.timers.fixed()?;
     let advertise_address = tokio::select! {
         address = address::wait(&args, &health) => address,
         () = signals.received() => return Ok(()),
@@ -195,7 +192,9 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
         quota_bytes: args.quota.bytes(),
+        timers: args.timers.fixed()?,
         fenced: &identified.fenced,
+        health: &identified.health,
     };
     masters::complete_take_over(server)?;
     let options = args.master_options();
@@ -253,7 +252,7 @@ async fn start(
     let front = etcd_front(args, identified, &store, tls, lifetime).await?;
     let (name, health) = (&identified.node_name, &identified.health);
     monitor_disk(&store, args, health, lifetime);
-    await_quorum(&store, health).await;
+    masters::quorum::wait(&store, health).await;
     masters::clear_obsolete_alarms(&store, args.quota.bytes()).await;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
@@ -397,17 +396,6 @@ fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
     lifetime
         .tasks
         .spawn(check.keep_running(lifetime.shutdown.clone(), renew));
-}
-
-/// Shows the wait if it takes longer than an election.
-async fn await_quorum(store: &Store, health: &Health) {
-    let check = api_server::quorum_check(health);
-    let mut quorum = pin!(masters::await_majority(store));
-    if tokio::time::timeout(ELECTION, &mut quorum).await.is_err() {
-        check.fail("no quorum: the API starts when a majority of the masters is up");
-        quorum.await;
-    }
-    check.pass();
 }
 
 fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Lifetime) {

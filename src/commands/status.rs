@@ -6,6 +6,7 @@ mod local;
 mod masters;
 mod nodes;
 mod output;
+mod redundancy;
 mod rows;
 mod settings;
 mod workloads;
@@ -53,6 +54,7 @@ pub struct Status {
     certificates: Option<Certificates>,
     workloads: Vec<Arc<ui::Row>>,
     held_back: Option<Vec<addons::HeldBack>>,
+    redundancy: Option<::masters::redundancy::Redundancy>,
     notes: Vec<String>,
     problems: Problems,
 }
@@ -187,7 +189,11 @@ impl Status {
         self.nodes = self.unless_failed("nodes", nodes);
         self.certificates = self.unless_failed("certificates", certificates);
         self.held_back = self.unless_failed("add-ons", held_back);
+        self.redundancy = self.masters.as_deref().and_then(redundancy::of);
         let problems = &mut self.problems;
+        for (who, problem) in self.redundancy.iter().flat_map(|view| &view.problems) {
+            problems.add(who, problem);
+        }
         match &self.masters {
             Some(masters) => masters::add_problems(masters, problems),
             None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),

@@ -34,6 +34,7 @@ pub fn run(args: &WitnessArgs) -> Result<()> {
 }
 
 async fn serve(args: &WitnessArgs) -> Result<()> {
+    let timers = args.timers.fixed()?;
     let mut signals = StopSignals::install()?;
     let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
     let (health, folder) = (Health::default(), args.data_dir.join("witness"));
@@ -46,7 +47,7 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         let used = data_dir::open(&args.data_dir, "witness")?;
         let address = async |given| await_address(args, given, &health).await;
         let joined = Joined::begin(&args.options(), name, &folder, address).await?;
-        let store = joined.open(&folder).await?;
+        let store = joined.open(&folder, timers, &health).await?;
         disk.record();
         anyhow::Ok((used, joined.name, store))
     };
@@ -59,7 +60,10 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         let outcome = tokio::select! {
             () = heartbeat.run(&quorum) => Ok(()),
             refused = announce(&store, &name, &health, &quorum) => refused,
-            why = store.ended() => Err(anyhow!("{why}. To use this machine again, {JOIN_AGAIN}")),
+            why = store.ended() => Err(match store.needs_repair() {
+                true => anyhow!(why),
+                false => anyhow!("{why}. To use this machine again, {JOIN_AGAIN}"),
+            }),
             () = signals.received() => Ok(()),
         };
         notify_stopping();
@@ -85,6 +89,7 @@ async fn announce(store: &Store, name: &str, health: &Health, quorum: &Check) ->
     while !quorum.passes() {
         health.changed_from(&health.problems()).await;
     }
+    store.verified().await;
     let _versions = Versions::negotiate(store, name, health).await?;
     notify_ready();
     tracing::info!("xebec witness is ready");

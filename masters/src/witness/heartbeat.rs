@@ -54,9 +54,13 @@ impl Heartbeat {
             "delete files on it until 80 MiB and 320 inodes are free",
         );
         loop {
-            match self.store.disk_status().is_low {
-                true => disk.fail("the disk of the data directory is full"),
-                false => disk.pass(),
+            match self.store.disk_status() {
+                status if status.hung.is_some() => disk.fail_with_fix(
+                    "the disk of the data directory does not respond",
+                    "check that disk, and the kernel log",
+                ),
+                status if status.is_low => disk.fail("the disk of the data directory is full"),
+                _ => disk.pass(),
             }
             match self.beat().await {
                 Ok(()) if !self.store.is_witness(self.id) => quorum.fail_with_fix(

@@ -16,7 +16,7 @@ use super::certificate;
 use crate::join_token::JoinToken;
 
 use crate::join_client::{WITNESS, ask};
-use crate::member::peer_url;
+use crate::member::{Timers, open_verifying, peer_url};
 
 /// The fix for a witness whose data is of no use any more.
 pub const JOIN_AGAIN: &str = "replace this witness: `xebec member remove` it if it is listed, delete DATA_DIR/witness, and join with a new token";
@@ -149,7 +149,12 @@ impl Joined {
         Ok(())
     }
 
-    pub async fn open(&self, folder: &Path) -> Result<Store> {
+    pub async fn open(
+        &self,
+        folder: &Path,
+        timers: Option<Timers>,
+        health: &health::Health,
+    ) -> Result<Store> {
         let mut config = Config::new(folder.join("store"));
         config.name.clone_from(&self.name);
         config.bootstrap = Bootstrap::Existing {
@@ -165,11 +170,14 @@ impl Joined {
         };
         config.block_cache_bytes = BLOCK_CACHE_BYTES;
         config.watch_ring_bytes = WATCH_RING_BYTES;
-        Store::open(config).await.map_err(|error| match error {
-            OpenError::Removed { .. } | OpenError::NotAdded { .. } => {
-                anyhow!("{error}; {JOIN_AGAIN}")
-            }
-            error => error.into(),
-        })
+        let advice = format!("If the masters were restored or reset, {JOIN_AGAIN}");
+        open_verifying(config, timers, &advice, health)
+            .await
+            .map_err(|error| match error {
+                OpenError::Removed { .. } | OpenError::NotAdded { .. } => {
+                    anyhow!("{error}; {JOIN_AGAIN}")
+                }
+                error => error.into(),
+            })
     }
 }

@@ -161,8 +161,8 @@ const PROXY: &[Row] = &[
 const ETCD: &[Row] = &[
     ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
     ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
-    ("quota-backend-bytes", Same),
-    ("heartbeat-interval election-timeout", Refused("a master's datastore has fixed timers; remove it")),
+    ("quota-backend-bytes heartbeat-interval election-timeout", Same),
+    ("experimental-initial-corrupt-check experimental-corrupt-check-time corrupt-check-time", Needless("masters compare their hashes at each start and every hour")),
 ];
 
 /// What a component's own rows do not match.

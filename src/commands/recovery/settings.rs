@@ -5,11 +5,10 @@ use comfy_table::{Table, presets::NOTHING};
 use http::Request;
 use masters::settings::{Change, Listing, PATH};
 
-use crate::cli::ClusterArgs;
 use crate::cli::recovery::SettingsArgs;
+use crate::cli::{ClusterArgs, Output};
 
-pub async fn run(mut cluster: ClusterArgs, args: SettingsArgs) -> Result<()> {
-    cluster.kubeconfig = args.kubeconfig;
+pub async fn run(args: SettingsArgs) -> Result<()> {
     let change = Change {
         set: args.set.into_iter().collect(),
         unset: args.unset.into_iter().collect(),
@@ -18,10 +17,10 @@ pub async fn run(mut cluster: ClusterArgs, args: SettingsArgs) -> Result<()> {
         true => Request::get(PATH).body(Vec::new())?,
         false => Request::post(PATH).body(serde_json::to_vec(&change)?)?,
     };
-    let listing = ask(&cluster, request).await?;
-    match args.output.as_str() {
-        "json" => println!("{}", serde_json::to_string_pretty(&listing)?),
-        _ => print(&listing),
+    let listing = ask(&args.cluster, request).await?;
+    match args.output {
+        Output::Json => println!("{}", serde_json::to_string_pretty(&listing)?),
+        Output::Text => print(&listing),
     }
     Ok(())
 }

@@ -15,6 +15,10 @@ impl Status {
         if let Some(masters) = &self.masters {
             parts[0] += &format!("\n{}", masters::table(masters));
         }
+        if let Some(redundancy) = &self.redundancy {
+            let summary = format!("Redundancy: {}", redundancy.summary());
+            parts.push([&[summary], &redundancy.notes[..]].concat().join("\n"));
+        }
         if let Some(nodes) = &self.nodes {
             let title = if self.api.ready {
                 ""
@@ -82,11 +86,15 @@ impl Status {
         let certificates = self.certificates.as_ref().map(|all| {
             json!({"authorities": issuing(&all.authorities), "serviceAccountKeys": issuing(&all.service_account_keys)})
         });
+        let redundancy = self.redundancy.as_ref().map(|view| {
+            json!({"voters": view.voters, "healthyVoters": view.healthy_voters, "failureTolerance": view.failure_tolerance(), "notes": view.notes})
+        });
         json!({
             "healthy": self.problems.0.is_empty(),
             "api": self.api,
             "masters": self.masters.as_ref().map(|all| Value::from_iter(all.iter().map(master))),
             "nodes": self.nodes.as_ref().map(|all| Value::from_iter(all.iter().map(nodes::json))),
+            "redundancy": redundancy,
             "certificates": certificates,
             "workloads": self.api.ready.then(|| Value::from_iter(workloads)),
             "notPruned": self.held_back,

@@ -10,6 +10,9 @@ use crate::version::Version;
 
 const V0_2: Version = Version::new(0, 2, 0);
 const V0_3: Version = Version::new(0, 3, 0);
+const V0_4: Version = Version::new(0, 4, 0);
+/// Before 0.4, a leader ignores responses that take longer.
+const MAX_ROUND_TRIP_MS_OF_0_3: u64 = 100;
 
 /// Whether an object counts.
 type Counts = fn(&Value) -> bool;
@@ -59,6 +62,24 @@ async fn get(client: &Client, path: &str) -> Result<Value> {
     Ok(client.request(request).await?)
 }
 
+/// A master that has gone back already reports none of it.
+async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
+    let Some(redundancy) = member::list(client).await?.own.redundancy else {
+        return Ok(Vec::new());
+    };
+    let mut needs = Vec::new();
+    if redundancy.round_trip_ms >= MAX_ROUND_TRIP_MS_OF_0_3 {
+        needs.push(format!(
+            "timers for members that are {} ms apart",
+            redundancy.round_trip_ms
+        ));
+    }
+    if get(client, masters::settings::PATH).await?["copy"] == true {
+        needs.push("the isolation of a restored copy".to_owned());
+    }
+    Ok(needs)
+}
+
 /// Refuses a way back on which something would stop working.
 pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> {
     let is_lost = |since: &Version| to < since && since <= from;
@@ -78,6 +99,9 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
         let settings: ClusterSettings =
             serde_json::from_value(get(client, SETTINGS).await?["data"].take())?;
         lost.extend(settings.unknown_to_0_2().map(|flag| format!("--{flag}")));
+    }
+    if is_lost(&V0_4) {
+        lost.extend(needs_0_4(client).await?);
     }
     ensure!(
         lost.is_empty(),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api_machinery::ObjectExt;
 use futures::future::{select_ok, try_join_all};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -138,7 +138,13 @@ impl Cluster {
                     serves(client)
                         .await
                         .with_context(|| format!("the master {name}"))?;
-                    let members = member::list(client).await?.members;
+                    let member::Members { members, own } = member::list(client).await?;
+                    let mut problems = own.redundancy.into_iter().flat_map(|view| view.problems);
+                    let is_meant =
+                        |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
+                    if let Some((who, problem)) = problems.find(|(who, _)| is_meant(who)) {
+                        bail!("{who}: {problem}");
+                    }
                     let is_whole = members.len() == voters().count()
                         && members.iter().all(|member| member.votes);
                     ensure!(is_whole, "a master is joining or leaving");

@@ -22,8 +22,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub fn quorum_check(health: &Health) -> Check {
     health.check(
         ETCD,
-        "start the other masters, or fix the network to them; if most are lost for good or have new addresses, run \
-         `xebec cluster reset` on one",
+        "start the other masters, or fix the network to them; if no master serves, see docs/disaster-recovery.md",
     )
 }
 

@@ -125,6 +125,7 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     let process = witness.start(&join)?;
     witness.becomes_healthy()?;
     status_shows(&first, "router witness")?;
+    status_shows(&first, "one master may fail")?;
     others_are_refused(&first, &join)?;
 
     // Only the witness can pass these writes on.
@@ -144,6 +145,7 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     has_no_secrets(&witness, &first)?;
     write(&first, "ConfigMap", "without-witness", "")?;
     status_shows(&first, "witness router: does not respond")?;
+    status_shows(&first, "no master may fail now")?;
     xebec(&first.kubeconfig(), &["certificate", "rotate-ca"])?;
     eventually(
         "the rotation ends without the witness",

@@ -3,6 +3,22 @@ XebecMetricsAbsent:
 - ['up{job="kube-etcd"}', '0x90', '1x90']
 XebecMasterDown:
 - ['xebec_master_up', '0x90', '1x90']
+XebecTwoVoters:
+- ['xebec_store_voters', '2x90', '3x90']
+XebecNoFailureTolerance:
+- ['xebec_store_failure_tolerance', '0x90', '1x90']
+- ['xebec_store_voters', '3x90', '3x90']
+XebecMemberDiskHung:
+- ['xebec_store_member_disk_hung_seconds', '30x90', '0x90']
+XebecMemberLagging:
+- ['xebec_store_member_lag_seconds', '30x90', '1x90']
+- ['xebec_store_member_responds', '1x90', '1x90']
+XebecMemberDistant:
+- ['xebec_store_member_round_trip_seconds', '0.9x90', '0.3x90']
+XebecMemberHashMismatch:
+- ['xebec_store_member_hash_mismatch', '1x90', '0x90']
+XebecMemberRepaired:
+- ['xebec_store_member_last_repair_timestamp_seconds', '1x90', '0x90']
 XebecNoLeader:
 - ['etcd_server_has_leader{job="kube-etcd"}', '0x90', '1x90']
 XebecFrequentLeaderChanges:

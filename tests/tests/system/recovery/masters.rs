@@ -59,9 +59,7 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     flags.push(format!("--join=https://{}:6443", first.host.address));
     flags.push(format!("--token={}", secret.trim()));
     let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
-    eventually("both vote", WAIT_TIMEOUT, || {
-        contains(&status(&first)?.ok()?, " voter ")
-    })?;
+    shows(&first, "the cluster has two voters")?;
 
     second.kill()?;
     eventually("it is not ready", WAIT_TIMEOUT, || {
@@ -103,7 +101,15 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     second.spawn()?;
     shows(&second, "etcd: no quorum: the API starts when")?;
     set_clock(&offset, 0)?;
-    is_healthy(&first)?;
+    eventually(
+        "only the lack of a third voter is left",
+        WAIT_TIMEOUT,
+        || {
+            let printed = status(&first)?;
+            contains(&printed.stdout, "2 of 2 voters are healthy")?;
+            contains(&printed.stderr, "1 problem")
+        },
+    )?;
     contains(&curl(&first.host, "/readyz")?, "ok 200")
 }
 

@@ -52,6 +52,7 @@ fn its_alerts_are_right() -> Result<()> {
         "KubeSchedulerInstanceUnreachable",
         "KubeControllerManagerInstanceUnreachable",
         "XebecMasterDown",
+        "XebecNoFailureTolerance",
     ]);
     prometheus.alerts_become(&expected, OF_LOAD)
 }

@@ -1,0 +1,128 @@
+//! A starting master waits for a majority, and says why it waits.
+
+use std::time::Duration;
+
+use health::{Check, Health};
+use raft_store::{Leadership, Store};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// A wait that is longer than an election is explained.
+const ELECTION: Duration = Duration::from_secs(3);
+/// How many explanations are made for each one that is logged.
+const LOG_EVERY: u64 = 20;
+const READ_RETRY: Duration = Duration::from_millis(500);
+
+/// Waits until this master has caught up with a majority, and has compared its data with theirs.
+///
+/// A member that cannot go on waits forever: the store reports why it stopped.
+pub async fn wait(store: &Store, health: &Health) {
+    let check = api_server::quorum_check(health);
+    let ready = async {
+        majority(store.leadership(), || store.read_index()).await;
+        store.verified().await;
+    };
+    tokio::select! {
+        () = ready => check.pass(),
+        () = explain(store, &check) => {}
+    }
+}
+
+async fn explain(store: &Store, check: &Check) {
+    for round in 0.. {
+        sleep(ELECTION).await;
+        let (members, status) = (store.health().members, store.status());
+        let voters = Vec::from_iter(members.iter().filter(|member| store.has_vote(member.id)));
+        let responding = voters.iter().filter(|member| member.responds).count();
+        let (cause, fix) = explanation(status.leader.is_some(), responding, voters.len());
+        check.fail_with_fix(cause, fix);
+        if round % LOG_EVERY == 2 {
+            let others = status
+                .members
+                .iter()
+                .filter(|member| member.id != status.member_id);
+            let others =
+                others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
+            tracing::warn!(others = Vec::from_iter(others).join(" "), fix, "{cause}");
+        }
+    }
+}
+
+/// Cause and fix. A reset beside a working majority would replace the cluster with this master's older data.
+fn explanation(
+    hears_leader: bool,
+    responding: usize,
+    voters: usize,
+) -> (&'static str, &'static str) {
+    // A master that joins knows no voter yet.
+    if hears_leader || voters == 0 {
+        (
+            "this master is catching up with the leader",
+            "wait; `xebec status` on another master shows how far it is behind",
+        )
+    } else if responding > voters / 2 {
+        (
+            "a majority of the masters responds, but this master knows no leader yet",
+            "wait, and run `xebec status` on the other masters",
+        )
+    } else {
+        (
+            "no quorum: the API starts when a majority of the masters is up",
+            "start the other masters, or fix the network to them; only if no master serves, and most are lost for good or have new \
+             addresses, run `xebec cluster reset` on one",
+        )
+    }
+}
+
+async fn majority<F>(mut leadership: watch::Receiver<Leadership>, mut read_index: impl FnMut() -> F)
+where
+    F: Future<Output = Result<i64, raft_store::Error>>,
+{
+    let mut logged = false;
+    loop {
+        if leadership.borrow_and_update().leader.is_some() && read_index().await.is_ok() {
+            return;
+        }
+        if !logged {
+            tracing::info!("waiting for a majority of the masters");
+            logged = true;
+        }
+        // A read also times out under a leader that stays, while this member catches up.
+        if let Ok(Err(_)) = tokio::time::timeout(READ_RETRY, leadership.changed()).await {
+            return std::future::pending().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_is_advised_only_without_a_leader_and_a_majority() {
+        for (hears_leader, responding, voters, expected) in [
+            (true, 1, 3, false),
+            (false, 2, 3, false),
+            (false, 0, 0, false),
+            (false, 1, 3, true),
+            (false, 1, 2, true),
+        ] {
+            let (_, fix) = explanation(hears_leader, responding, voters);
+            assert_eq!(fix.contains("reset"), expected, "{fix}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_start_goes_on_after_a_slow_catch_up_under_the_same_leader() {
+        let (_stays, leadership) = watch::channel(Leadership {
+            leader: Some(1),
+            ..Leadership::default()
+        });
+        let mut reads = vec![Ok(1), Err(raft_store::Error::TimeoutApplied)];
+        let started = majority(leadership, || std::future::ready(reads.pop().unwrap()));
+        tokio::time::timeout(Duration::from_secs(60), started)
+            .await
+            .unwrap();
+        assert!(reads.is_empty());
+    }
+}

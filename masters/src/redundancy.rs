@@ -1,0 +1,203 @@
+//! Whether the cluster can lose a master now, from what one member of the store knows of all. Pure but for [`Redundancy::of`].
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use health::Problem;
+use jiff::Timestamp;
+use raft_store::limits::MAX_ROUND_TRIP;
+use raft_store::{MemberHealth, Repair, Store};
+use serde::{Deserialize, Serialize};
+
+/// The check of a member that the others do not reach.
+pub const PEER: &str = "peer";
+/// A request that had to wait for a member this far behind would time out.
+const MAX_LAG: Duration = Duration::from_secs(10);
+/// From this round trip on, users notice that writes wait for a member.
+const DISTANT: Duration = Duration::from_millis(50);
+/// A repair whose old data is deleted is reported for this long.
+const REPAIR_SHOWN: Duration = Duration::from_secs(24 * 3600);
+
+/// One member of the store.
+struct Member {
+    /// `master NAME` or `witness NAME`
+    who: String,
+    votes: bool,
+    health: MemberHealth,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Redundancy {
+    pub voters: usize,
+    pub healthy_voters: usize,
+    /// The longest round trip to another member.
+    pub round_trip_ms: u64,
+    /// Each with whom it concerns: `master NAME`, `witness NAME` or `masters`.
+    pub problems: Vec<(String, Problem)>,
+    /// What needs no action: distances and finished repairs.
+    pub notes: Vec<String>,
+}
+
+impl Redundancy {
+    pub fn of(store: &Store) -> Self {
+        let (health, listed) = (store.health(), store.status().members);
+        let members = health.members.into_iter().map(|health| {
+            let id = health.id;
+            let named = listed
+                .iter()
+                .find(|member| member.id == id && !member.name.is_empty());
+            let name = named.map_or_else(|| format!("{id:x}"), |member| member.name.clone());
+            let role = if store.is_witness(id) {
+                "witness"
+            } else {
+                "master"
+            };
+            Member {
+                who: format!("{role} {name}"),
+                votes: store.has_vote(id),
+                health,
+            }
+        });
+        Self::assess(
+            &Vec::from_iter(members),
+            health.election_timeout,
+            Timestamp::now(),
+        )
+    }
+
+    fn assess(members: &[Member], election_timeout: Duration, now: Timestamp) -> Self {
+        let mut all = Self::default();
+        for Member { who, votes, health } in members {
+            let problem = problem_of(health, election_timeout);
+            all.voters += usize::from(*votes);
+            all.healthy_voters += usize::from(*votes && problem.is_none());
+            let round_trip = health.round_trip.unwrap_or_default();
+            all.round_trip_ms = all.round_trip_ms.max(round_trip.as_millis() as u64);
+            if round_trip >= DISTANT && problem.is_none() {
+                all.notes.push(format!(
+                    "{who} is distant: a round trip takes {} ms",
+                    round_trip.as_millis()
+                ));
+            }
+            all.problems
+                .extend(problem.map(|problem| (who.clone(), problem)));
+            all.notes.extend(
+                health
+                    .repairs
+                    .iter()
+                    .filter_map(|repair| note_of(who, repair, now)),
+            );
+        }
+        // A third member that has no vote yet is about to get one, or has a problem of its own.
+        if all.voters == 2 && members.len() == 2 {
+            let two = problem(
+                "redundancy",
+                "the cluster has two voters, and stops when either fails",
+                "add a master; or a witness, if it has none",
+            );
+            all.problems.push(("masters".to_owned(), two));
+        }
+        all
+    }
+
+    /// How many more members may fail before writes stop.
+    pub fn failure_tolerance(&self) -> usize {
+        self.healthy_voters.saturating_sub(self.voters / 2 + 1)
+    }
+
+    pub fn summary(&self) -> String {
+        let answer = match (self.voters, self.failure_tolerance()) {
+            (1, _) => return "the only voting master must not fail".to_owned(),
+            (_, 0) => "no master may fail now".to_owned(),
+            (_, 1) => "one master may fail".to_owned(),
+            (_, many) => format!("{many} masters may fail"),
+        };
+        format!(
+            "{answer} ({} of {} voters are healthy)",
+            self.healthy_voters, self.voters
+        )
+    }
+}
+
+fn problem(check: &str, cause: impl Into<String>, fix: &str) -> Problem {
+    Problem {
+        check: check.to_owned(),
+        cause: cause.into(),
+        fix: fix.to_owned(),
+    }
+}
+
+/// The gravest reason why a majority cannot count on this member.
+fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
+    let round_trip = member.round_trip.unwrap_or_default();
+    let unfinished = member
+        .repairs
+        .iter()
+        .find(|repair| repair.finished_unix_seconds.is_none());
+    Some(if let Some(repair) = unfinished {
+        problem(
+            "repair",
+            format!("it is replacing its data, because {}", repair.cause),
+            "keep all members running until it has finished",
+        )
+    } else if !member.responds {
+        problem(
+            PEER,
+            "its member of the store cannot be reached",
+            "start it, and open the peer port between all members",
+        )
+    } else if let Some(hung) = member.disk_hung {
+        problem(
+            "disk-hung",
+            format!("its disk has not finished a sync for {} s", hung.as_secs()),
+            "check that disk and the kernel log, and stop no other master meanwhile",
+        )
+    } else if member.hash_mismatch {
+        problem(
+            "hash",
+            "its data differs from another member's, and no majority shows which is right",
+            "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it",
+        )
+    } else if member.lag >= MAX_LAG {
+        problem(
+            "lag",
+            format!(
+                "it is {} entries and {} s behind",
+                member.lag_entries,
+                member.lag.as_secs()
+            ),
+            "wait; if it does not catch up, give it a faster disk or link",
+        )
+    } else if round_trip > MAX_ROUND_TRIP.min(election_timeout / 2).mul_f32(1.1) {
+        // The tenth is for jitter.
+        let fix = format!(
+            "keep members within {} ms of each other, and remove --election-timeout if it is set",
+            MAX_ROUND_TRIP.as_millis()
+        );
+        problem(
+            "distance",
+            format!("a round trip to it takes {} ms", round_trip.as_millis()),
+            &fix,
+        )
+    } else {
+        return None;
+    })
+}
+
+fn note_of(who: &str, repair: &Repair, now: Timestamp) -> Option<String> {
+    let finished = Timestamp::from_second(repair.finished_unix_seconds?.cast_signed()).ok()?;
+    let note = format!(
+        "{who} repaired itself at {finished}, because {}",
+        repair.cause
+    );
+    match &repair.old_data {
+        Some(path) => Some(format!(
+            "{note}. Its old data is in {}, and can be deleted",
+            path.display()
+        )),
+        None => (now.duration_since(finished).unsigned_abs() < REPAIR_SHOWN).then_some(note),
+    }
+}

@@ -1,0 +1,64 @@
+//! What each fault of a member means for the cluster.
+
+use super::*;
+
+type Fault = fn(&mut MemberHealth);
+
+/// So many voters, of which the first has the fault.
+fn assess(voters: usize, fault: Fault) -> Redundancy {
+    let member = |number| {
+        let mut health = MemberHealth::default();
+        health.responds = true;
+        Member {
+            who: format!("master {number}"),
+            votes: true,
+            health,
+        }
+    };
+    let mut members = Vec::from_iter((0..voters).map(member));
+    fault(&mut members[0].health);
+    Redundancy::assess(&members, Duration::from_secs(6), Timestamp::MAX)
+}
+
+#[test]
+fn every_fault_shows_and_lowers_the_failure_tolerance() {
+    let cases: [(usize, Fault, usize, &str); 11] = [
+        (1, |_| {}, 0, ""),
+        (2, |_| {}, 0, "redundancy"),
+        (4, |_| {}, 1, ""),
+        (3, |m| m.responds = false, 0, "peer"),
+        (5, |m| m.responds = false, 1, "peer"),
+        (3, |m| m.disk_hung = Some(MAX_LAG), 0, "disk-hung"),
+        (3, |m| m.lag = MAX_LAG, 0, "lag"),
+        (3, |m| m.hash_mismatch = true, 0, "hash"),
+        (3, |m| m.repairs.push(Repair::default()), 0, "repair"),
+        (3, |m| m.round_trip = Some(MAX_ROUND_TRIP), 1, ""),
+        (
+            3,
+            |m| m.round_trip = Some(2 * MAX_ROUND_TRIP),
+            0,
+            "distance",
+        ),
+    ];
+    for (voters, fault, tolerance, check) in cases {
+        let found = assess(voters, fault);
+        let checks = String::from_iter(found.problems.iter().map(|(_, problem)| &*problem.check));
+        assert_eq!(
+            (found.failure_tolerance(), &*checks),
+            (tolerance, check),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn an_old_repair_is_shown_while_its_data_is_kept() {
+    let found = assess(3, |member| {
+        let mut repair = Repair::default();
+        repair.finished_unix_seconds = Some(1);
+        member.repairs = vec![repair; 2];
+        member.repairs[1].old_data = Some("/old".into());
+    });
+    assert_eq!(found.failure_tolerance(), 1);
+    assert!(matches!(&found.notes[..], [note] if note.contains("is in /old")));
+}

@@ -1,0 +1,22 @@
+//! Whether the cluster can lose a master now.
+
+use masters::redundancy::{PEER, Redundancy};
+
+use super::masters::Master;
+
+/// As the leader sees it, or else the master that reaches most members. None if only masters before 0.4 respond.
+pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
+    let views = masters.iter().filter_map(|master| {
+        let (own, _) = master.report.as_ref().ok()?;
+        Some((master.member.leads, own.redundancy.as_ref()?))
+    });
+    let (_, best) = views.max_by_key(|(leads, view)| (*leads, view.healthy_voters))?;
+    let mut best = best.clone();
+    // A machine that does not respond at all is reported already.
+    for down in masters.iter().filter(|master| !master.is_up()) {
+        let name = format!(" {}", down.member.name);
+        best.problems
+            .retain(|(who, problem)| problem.check != PEER || !who.ends_with(&name));
+    }
+    Some(best)
+}
