@@ -3,6 +3,7 @@
 //! Flags, `cluster.json`, the store and the ConfigMap for nodes all have them as [`Values`].
 
 mod change;
+pub mod ports;
 mod rules;
 #[cfg(test)]
 mod tests;

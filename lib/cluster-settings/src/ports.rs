@@ -1,0 +1,21 @@
+//! The UDP ports that all nodes of a cluster use for the pod network. They are the same in every version.
+
+use crate::NetworkBackend;
+
+/// The port that Linux gives VXLAN by default.
+pub const VXLAN: u16 = 8472;
+/// Probes between nodes, and their answers.
+pub const PROBES: u16 = 8473;
+/// WireGuard's usual port.
+pub const WIREGUARD: u16 = 51820;
+
+impl NetworkBackend {
+    /// The port that must be open between the nodes' own addresses.
+    pub fn tunnel_port(self) -> Option<u16> {
+        match self {
+            Self::Auto | Self::Vxlan => Some(VXLAN),
+            Self::WireGuard => Some(WIREGUARD),
+            Self::Routes | Self::None => None,
+        }
+    }
+}
