@@ -5,6 +5,7 @@
 
 mod source;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use api_client::{Backend, ObjectReader};
@@ -23,6 +24,8 @@ use source::{Change, POLICIES, Source};
 
 /// A node that is so many batches behind is cut off, and gets a snapshot when it reconnects.
 const BACKLOG: usize = 4096;
+/// The same in bytes, since one batch can have megabytes.
+const BACKLOG_BYTES: usize = 64 << 20;
 
 /// A node's request for the stream.
 type Subscriber = oneshot::Sender<Result<BoxStream<'static, Bytes>, Status>>;
@@ -82,6 +85,7 @@ async fn serve(
     let mut feed = Feed {
         source: Source::new(backend.clone()),
         lines: broadcast::Sender::new(BACKLOG),
+        sizes: VecDeque::new(),
         snapshot: None,
     };
     feed.admit(first, subscribers, reader).await?;
@@ -92,7 +96,7 @@ async fn serve(
             () = feed.source.ready() => feed.publish().await?,
             Some(next) = subscribers.recv() => feed.admit(next, subscribers, reader).await?,
             _ = heartbeats.tick() => {
-                if feed.lines.send(encode([Message::Heartbeat])?).is_err() {
+                if !feed.send(encode([Message::Heartbeat])?) {
                     return Ok(());
                 }
                 catch_up(reader).await?;
@@ -104,6 +108,8 @@ async fn serve(
 struct Feed {
     source: Source,
     lines: broadcast::Sender<Bytes>,
+    /// Of the batches that some node has not read yet, the newest first.
+    sizes: VecDeque<usize>,
     /// The encoded state, until it changes.
     snapshot: Option<Bytes>,
 }
@@ -146,8 +152,19 @@ impl Feed {
             }
         };
         // The next heartbeat notices that nobody listens.
-        let _ = self.lines.send(lines);
+        self.send(lines);
         Ok(())
+    }
+
+    /// Says whether any node listens.
+    fn send(&mut self, lines: Bytes) -> bool {
+        self.sizes.truncate(self.lines.len());
+        if self.sizes.iter().sum::<usize>() > BACKLOG_BYTES {
+            // A channel cannot drop one receiver. All streams end, and the nodes that still read reconnect.
+            self.lines = broadcast::Sender::new(BACKLOG);
+        }
+        self.sizes.push_front(lines.len());
+        self.lines.send(lines).is_ok()
     }
 
     fn snapshot(&mut self) -> Result<Bytes, Status> {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{self as core, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::ListParams;
 use kube::{Api, Client};
-use network_policy::{Connection, Endpoint, Key, Pod, State, Update};
+use network_policy::{Budget, Connection, Endpoint, Key, Pod, State, Update};
 
 use crate::cli::explain_connection::{ExplainConnectionArgs, Target};
 
@@ -35,7 +35,10 @@ pub async fn run(args: ExplainConnectionArgs) -> Result<()> {
     let from = resolve(&client, &args.from).await?;
     let to = resolve(&client, &args.to).await?;
     let state = policies(&client, from.pod.iter().chain(&to.pod)).await?;
-    if are_disabled(&client).await {
+    if settings(&client)
+        .await
+        .is_some_and(|all| !all.network_policy)
+    {
         eprintln!("warning: with --disable-network-policy, Xebec does not enforce these policies");
     }
     let mut verdicts = Vec::new();
@@ -60,11 +63,11 @@ pub async fn run(args: ExplainConnectionArgs) -> Result<()> {
     Ok(())
 }
 
-/// False also if the caller may not read the cluster's settings.
-async fn are_disabled(client: &Client) -> bool {
+/// None if the caller may not read the cluster's settings.
+async fn settings(client: &Client) -> Option<ClusterSettings> {
     let maps: Api<core::ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let data = maps.get("xebec-config").await.ok().and_then(|map| map.data);
-    data.is_some_and(|data| ClusterSettings::try_from(data).is_ok_and(|all| !all.network_policy))
+    ClusterSettings::try_from(data?).ok()
 }
 
 async fn resolve(client: &Client, target: &Target) -> Result<End> {
@@ -129,7 +132,8 @@ async fn at_address(client: &Client, ip: IpAddr) -> Result<End> {
         {
             continue;
         }
-        let dns = Pod::cluster_dns(ips.clone());
+        let cidrs = settings(client).await.map(|all| all.cluster_cidrs);
+        let dns = Pod::cluster_dns_at(ip, &cidrs.unwrap_or_default());
         if key != dns.key || spec.selector.is_some_and(|selector| !selector.is_empty()) {
             bail!(
                 "{ip} is the address of Service {key}; policies see its endpoints, so name one of them and its target port"
@@ -146,7 +150,7 @@ async fn at_address(client: &Client, ip: IpAddr) -> Result<End> {
 
 /// The namespaces of `pods`, and their policies.
 async fn policies(client: &Client, pods: impl Iterator<Item = &Pod>) -> Result<State> {
-    let mut state = State::default();
+    let (mut state, mut budget) = (State::default(), Budget::default());
     let names: BTreeSet<_> = pods.map(|pod| pod.key.namespace.as_str()).collect();
     for name in names {
         let namespace = Api::<core::Namespace>::all(client.clone())
@@ -155,7 +159,7 @@ async fn policies(client: &Client, pods: impl Iterator<Item = &Pod>) -> Result<S
         state.apply(Update::Namespace((&namespace).into()));
         let api: Api<NetworkPolicy> = Api::namespaced(client.clone(), name);
         for policy in api.list(&ListParams::default()).await? {
-            state.apply(Update::Policy((&policy).into()));
+            budget.apply(Update::Policy((&policy).into()), &mut state);
         }
     }
     Ok(state)

@@ -8,7 +8,7 @@ use futures::stream::{BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use network_policy::{Key, Pod, State, Update};
+use network_policy::{Budget, Key, Pod, State, Update};
 use tokio::task::coop::{consume_budget, unconstrained};
 
 pub(super) const POLICIES: (&str, &str) = ("networking.k8s.io", "networkpolicies");
@@ -26,6 +26,7 @@ pub(super) enum Change {
 pub(super) struct Source {
     backend: Arc<dyn Backend>,
     state: State,
+    budget: Budget,
     /// Empty until the first drain.
     watches: SelectAll<BoxStream<'static, (Parse, RawEvent)>>,
     /// What [`Self::ready`] has taken from the watches.
@@ -37,6 +38,7 @@ impl Source {
         Self {
             backend,
             state: State::default(),
+            budget: Budget::default(),
             watches: SelectAll::new(),
             next: None,
         }
@@ -64,8 +66,12 @@ impl Source {
                 .or_else(|| unconstrained(self.watches.next()).now_or_never().flatten())
         {
             must_reload = matches!(event, RawEvent::Restarted);
-            let update = update(parse, &event);
-            updates.extend(update.filter(|update| self.state.apply(update.clone())));
+            if let Some(update) = update(parse, &event) {
+                match self.budget.apply(update, &mut self.state) {
+                    Some(changes) => updates.extend(changes),
+                    None => must_reload = true,
+                }
+            }
             consume_budget().await;
         }
         if must_reload || had_policies == self.state.policies.is_empty() {
@@ -100,7 +106,7 @@ impl Source {
                 Some(event) => event,
             };
             if let Some(update) = update(parse, &event) {
-                self.state.apply(update);
+                self.budget.apply(update, &mut self.state);
             }
             consume_budget().await;
         }

@@ -122,8 +122,9 @@ impl State {
     }
 
     fn includes(&self, peer: &Peer, endpoint: Endpoint<'_>) -> bool {
+        let is_dns = endpoint.pod.is_some_and(Pod::is_cluster_dns);
         match peer {
-            Peer::Any | Peer::Block { .. } => peer.contains(endpoint.ip),
+            Peer::Any | Peer::Block { .. } if !is_dns => peer.contains(endpoint.ip),
             _ => endpoint.pod.is_some_and(|pod| self.peer_selects(peer, pod)),
         }
     }

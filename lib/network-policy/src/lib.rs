@@ -5,12 +5,14 @@
 //!
 //! Upstream: `staging/src/k8s.io/api/networking/v1/types.go`.
 
+mod budget;
 mod explain;
 mod pod;
 mod policy;
 mod selector;
 mod state;
 
+pub use budget::{Budget, MAX_NAMESPACE_ENTRIES};
 pub use explain::{Connection, Endpoint, Explanation};
 pub use pod::{Key, NamedPort, Namespace, Pod};
 pub use policy::{Cidr, Direction, Peer, Policy, Port, Ports, Protocol, Rule};

@@ -81,6 +81,13 @@ impl Pod {
         }
     }
 
+    /// The same at one address. It has the first address of the cluster CIDR too, so that an `ipBlock` for all pods includes it.
+    pub fn cluster_dns_at(ip: IpAddr, cluster_cidrs: &[ipnet::IpNet]) -> Self {
+        let firsts = cluster_cidrs.iter().map(ipnet::IpNet::network);
+        let first = firsts.filter(|first| first.is_ipv4() == ip.is_ipv4());
+        Self::cluster_dns([ip].into_iter().chain(first).collect())
+    }
+
     pub(crate) fn is_cluster_dns(&self) -> bool {
         *self == Self::cluster_dns(self.ips.clone())
     }

@@ -32,6 +32,10 @@ impl Selector {
         })
     }
 
+    pub(crate) fn entries(&self) -> usize {
+        self.0.iter().map(|one| one.values.len().max(1)).sum()
+    }
+
     /// Whether it matches everything.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,0 +1,131 @@
+//! Limits how much of the masters' stream, and of every node's memory, the policies of one namespace take.
+
+use std::collections::BTreeMap;
+
+use crate::pod::Key;
+use crate::policy::{Peer, Policy};
+use crate::selector::Selector;
+use crate::state::{State, Update};
+
+/// The most [entries](Policy::entries) in all policies of one namespace.
+pub const MAX_NAMESPACE_ENTRIES: usize = 100_000;
+/// The name of the policy that stands in for those of a namespace with more. No object can have it.
+const CLOSED: &str = "(too large)";
+
+impl Policy {
+    /// Counts the policy, its rules, peers, exceptions and ports, and the values in its selectors.
+    pub fn entries(&self) -> usize {
+        let of_peer = |peer: &Peer| {
+            1 + match peer {
+                Peer::Any => 0,
+                Peer::Block { except, .. } => except.len(),
+                Peer::Pods { pods, .. } => pods.entries(),
+                Peer::Namespaces { namespaces, pods } => namespaces.entries() + pods.entries(),
+            }
+        };
+        let rules = self.ingress.iter().chain(&self.egress).flatten();
+        let rules =
+            rules.map(|rule| 1 + rule.ports.len() + rule.peers.iter().map(of_peer).sum::<usize>());
+        1 + self.pods.entries() + rules.sum::<usize>()
+    }
+}
+
+impl State {
+    /// Whether a [`Budget`] has replaced the policies of the namespace by one that denies everything.
+    pub fn is_over_budget(&self, namespace: &str) -> bool {
+        self.policies.contains_key(&Key::new(namespace, CLOSED))
+    }
+}
+
+/// The sizes of all stored policies, also of those that a [`State`] does not keep.
+#[derive(Debug, Default)]
+pub struct Budget {
+    policies: BTreeMap<Key, usize>,
+    namespaces: BTreeMap<String, usize>,
+}
+
+impl Budget {
+    /// Applies the update of a stored object to `state`, and gives what has changed there. `None` if a namespace is within the limit
+    /// again: its policies were not kept, so the caller must start over.
+    pub fn apply(&mut self, update: Update, state: &mut State) -> Option<Vec<Update>> {
+        let (key, size) = match &update {
+            Update::Policy(policy) => (&policy.key, policy.entries()),
+            Update::PolicyDeleted(key) => (key, 0),
+            _ => {
+                return Some(Vec::from_iter(
+                    state.apply(update.clone()).then_some(update),
+                ));
+            }
+        };
+        let namespace = &key.namespace;
+        let mut updates = match (
+            state.is_over_budget(namespace),
+            self.count(key, size) > MAX_NAMESPACE_ENTRIES,
+        ) {
+            (false, false) => vec![update],
+            (false, true) => close(namespace, state),
+            (true, true) => Vec::new(),
+            (true, false) => return None,
+        };
+        updates.retain(|update| state.apply(update.clone()));
+        Some(updates)
+    }
+
+    /// Gives the sum of the policy's namespace.
+    fn count(&mut self, key: &Key, size: usize) -> usize {
+        let before = self.policies.remove(key).unwrap_or(0);
+        let sum = self.namespaces.remove(&key.namespace).unwrap_or(0) + size - before;
+        self.policies
+            .extend((size > 0).then(|| (key.clone(), size)));
+        self.namespaces
+            .extend((sum > 0).then(|| (key.namespace.clone(), sum)));
+        sum
+    }
+}
+
+/// The denial comes first, so that no pod is ever without a policy.
+fn close(namespace: &str, state: &State) -> Vec<Update> {
+    let denial = Policy {
+        key: Key::new(namespace, CLOSED),
+        pods: Selector::default(),
+        ingress: Some(Vec::new()),
+        egress: Some(Vec::new()),
+    };
+    let own = state
+        .policies
+        .keys()
+        .filter(|key| key.namespace == namespace);
+    [Update::Policy(denial)]
+        .into_iter()
+        .chain(own.cloned().map(Update::PolicyDeleted))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::Rule;
+
+    #[test]
+    fn only_the_namespace_with_too_many_entries_is_closed() {
+        let (mut budget, mut state) = (Budget::default(), State::default());
+        let rule = Rule {
+            peers: vec![Peer::Any; MAX_NAMESPACE_ENTRIES / 2],
+            ports: Vec::new(),
+        };
+        for (namespace, name) in [("a", "1"), ("b", "1"), ("a", "2"), ("b", "1"), ("a", "3")] {
+            let policy = Policy {
+                key: Key::new(namespace, name),
+                pods: Selector::default(),
+                ingress: Some(vec![rule.clone()]),
+                egress: None,
+            };
+            budget.apply(Update::Policy(policy), &mut state).unwrap();
+        }
+        let kept: Vec<_> = state.policies.keys().map(Key::to_string).collect();
+        assert_eq!(kept, ["a/(too large)", "b/1"]);
+        let mut delete =
+            |name| budget.apply(Update::PolicyDeleted(Key::new("a", name)), &mut state);
+        assert_eq!((delete("1"), delete("2")), (Some(Vec::new()), None));
+    }
+}
