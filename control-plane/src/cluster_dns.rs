@@ -12,6 +12,9 @@ use serde_json::json;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
+/// Keeps other service proxies from rejecting the address, which has no endpoints.
+const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+const OWN_PROXY: &str = "xebec-dns";
 const DUAL_STACK: &str = "RequireDualStack";
 
 /// Makes the Service, gives it the second family, or removes it with `--disable coredns`. It has no selector: no pod is behind it.
@@ -21,19 +24,37 @@ const DUAL_STACK: &str = "RequireDualStack";
 /// What the refused write says.
 pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), Status> {
     let addresses: Vec<String> = settings.cluster_dns.iter().map(|a| a.to_string()).collect();
-    let held = match client.get::<Service>(Some(NAMESPACE), NAME).await {
+    let mut held = match client.get::<Service>(Some(NAMESPACE), NAME).await {
         Err(status) if status.is_not_found() => Service::default(),
         response => response?,
     };
-    let own = service(addresses.clone());
+    let mut own = service(addresses.clone());
+    let labels = held.metadata.labels.get_or_insert_default();
+    let has_label = labels.get(PROXY_NAME).is_some_and(|name| name == OWN_PROXY);
+    labels.retain(|key, _| !has_label || key != PROXY_NAME);
     let ports = |service: &Service| service.spec.as_ref().and_then(|spec| spec.ports.clone());
     let is_own = held.metadata.labels == own.metadata.labels && ports(&held) == ports(&own);
+    let selector = held.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    let has_selector = selector.is_some_and(|map| !map.is_empty());
+    let label = (settings.dns && !settings.service_proxy && !has_selector).then_some(OWN_PROXY);
+    own.metadata
+        .labels
+        .get_or_insert_default()
+        .extend(label.map(|name| (PROXY_NAME.into(), name.into())));
+    if held.spec.is_some() && has_label != label.is_some() {
+        let patch = Patch::Merge(json!({"metadata": {"labels": {PROXY_NAME: label}}}));
+        match client
+            .patch::<Service>(Some(NAMESPACE), NAME, "", &patch)
+            .await
+        {
+            Err(status) if !status.is_not_found() => return Err(status),
+            _ => {}
+        }
+    }
     let written = match held.spec {
         None if !settings.dns => Ok(()),
         None => client.create(Some(NAMESPACE), &own).await.map(drop),
-        Some(spec) if !is_own || spec.selector.as_ref().is_some_and(|map| !map.is_empty()) => {
-            Ok(())
-        }
+        Some(_) if !is_own || has_selector => Ok(()),
         Some(_) if !settings.dns => {
             let options = DeleteOptions::default();
             client
