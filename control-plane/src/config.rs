@@ -20,6 +20,8 @@ pub struct ControlPlaneConfig {
     pub listen: SocketAddr,
     /// Further ports at the same address, for metrics.
     pub component_ports: Vec<(api_server::ComponentPort, u16)>,
+    /// The TCP ports of this master's store and node, which LoadBalancer Services must not take.
+    pub own_ports: Vec<u16>,
     /// The address that others reach this master at.
     pub advertise_address: IpAddr,
     /// The name of this machine's node, for its certificates.
@@ -59,6 +61,14 @@ pub struct ControlPlaneConfig {
 }
 
 impl ControlPlaneConfig {
+    pub(crate) fn reserved_ports(&self) -> Vec<(&'static str, u16)> {
+        use cluster_settings::ports::{PROBES, VXLAN, WIREGUARD};
+        let components = self.component_ports.iter().map(|(_, port)| port);
+        let tcp = components.chain(&self.own_ports).map(|port| ("TCP", *port));
+        tcp.chain([VXLAN, PROBES, WIREGUARD].map(|port| ("UDP", port)))
+            .collect()
+    }
+
     /// The cluster's settings as they are now.
     pub(crate) fn settings(&self) -> ClusterSettings {
         self.settings.borrow().clone()

@@ -415,6 +415,7 @@ pub(crate) fn options(
         node_cidr_mask_ipv6: settings.node_cidr_mask_ipv6,
         service_lb: settings.service_lb,
         load_balancer_pool: settings.load_balancer_pool,
+        reserved_ports: config.reserved_ports(),
         root_ca_pem: pki.ca_pem(),
         signing_authority: Some(SigningAuthority {
             certificate_pem: pki.ca_pem(),

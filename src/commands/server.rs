@@ -528,6 +528,13 @@ fn control_plane_config(
         directory: args.data_dir.join("server"),
         listen: address::listen(args, identified.advertise_address),
         component_ports: args.metrics.ports(),
+        own_ports: vec![
+            args.store_peer_port,
+            args.store_client_port,
+            args.agent.proxy_healthz_port,
+            args.agent.cadvisor_port,
+            args.agent.kubelet.read_only_port,
+        ],
         advertise_address: identified.advertise_address,
         node_name: identified.node_name.clone(),
         settings: settings.clone(),

@@ -7,9 +7,12 @@
 
 mod assign;
 mod inputs;
+mod migration;
+mod node_ports;
 mod status;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
@@ -22,7 +25,8 @@ use serde_json::{Value, json};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
-use assign::Supply;
+use assign::{Assignment, Request, Supply, Unassigned};
+use node_ports::NodePorts;
 use status::{Desired, Owner};
 
 const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -42,6 +46,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     );
     let queue = queue.clone();
     let wake = move || queue.add(ObjectKey::new("", "all"));
+    let node_ports = NodePorts::start(context, wake.clone());
     let on_service = wake.clone();
     services.on_change(move |change| {
         if is_concerned(change.object()) {
@@ -53,7 +58,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         Change::Applied {
             old: Some(old),
             new,
-        } if inputs::serving_addresses(old) == inputs::serving_addresses(new) => {}
+        } if inputs::serving_addresses(old) == inputs::serving_addresses(new)
+            && inputs::announced(old) == inputs::announced(new) => {}
         _ => on_node(),
     });
     let known = services.clone();
@@ -70,6 +76,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         services,
         nodes,
         slices,
+        node_ports,
+        warned: Mutex::default(),
         written: Mutex::default(),
         rewrites: Mutex::default(),
     })
@@ -88,6 +96,9 @@ struct LoadBalancers {
     services: Informer<Service>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
+    node_ports: NodePorts,
+    /// The warnings that held at the last decision and have their Event: the object's uid, and the message.
+    warned: Mutex<HashSet<(String, String)>>,
     /// Own writes that the informer may not have yet, by uid: without them an address would seem free.
     written: Mutex<HashMap<String, Arc<Service>>>,
     /// By uid.
@@ -166,15 +177,98 @@ impl LoadBalancers {
                 (Owner::Us, _) => ours.push(service),
             }
         }
-        let request = |service: &&Arc<Service>| {
-            inputs::request(service, || {
-                self.slices_of(service.namespace(), service.name())
-            })
-        };
-        let results = assign::assign(&ours.iter().map(request).collect::<Vec<_>>(), &supply);
-        let desired = results.into_iter().map(|result| Some(Desired::of(result)));
+        let requests: Vec<_> = ours
+            .iter()
+            .map(|service| self.request(service, &supply))
+            .collect();
+        let results = assign::assign(&requests, &supply);
+        self.warn(&ours, &requests, &results);
+        let holders = self.holders();
+        let desired = results
+            .into_iter()
+            .map(|result| Some(Desired::of(result, &holders)));
         decided.extend(ours.into_iter().zip(desired));
         decided
+    }
+
+    fn request(&self, service: &Service, supply: &Supply) -> Request {
+        let mut request = inputs::request(service, &supply.pool, || {
+            self.slices_of(service.namespace(), service.name())
+        });
+        // What it has at a pool address, it does not have on the nodes.
+        let is_pooled = status::condition(service).is_some_and(|c| c.reason == "PoolAddress");
+        let new = request
+            .ports
+            .iter()
+            .filter(|port| is_pooled || !request.granted.contains(port));
+        request.occupied = new
+            .filter_map(|port| Some((port.clone(), self.node_ports.user(&request, port)?)))
+            .collect();
+        request
+    }
+
+    fn holders(&self) -> BTreeMap<IpAddr, Vec<String>> {
+        let mut holders = BTreeMap::<_, Vec<_>>::new();
+        for node in self.nodes.list() {
+            for address in inputs::announced(&node) {
+                holders
+                    .entry(address)
+                    .or_default()
+                    .push(node.name().to_owned());
+            }
+        }
+        holders
+    }
+
+    /// Records one Event for each thing that was accepted and has no effect.
+    fn warn(
+        &self,
+        services: &[&Arc<Service>],
+        requests: &[Request],
+        results: &[Result<Assignment, Unassigned>],
+    ) {
+        let (recorder, mut warned) = (&self.context.recorder, self.warned.lock());
+        let before = std::mem::take(&mut *warned);
+        let mut is_new = |uid: &str, message: &str| {
+            let key = (uid.to_owned(), message.to_owned());
+            warned.insert(key.clone()) && !before.contains(&key)
+        };
+        let has_selected_nodes = self
+            .nodes
+            .list()
+            .iter()
+            .any(|node| migration::is_selected_for_k3s(node));
+        for ((service, request), result) in services.iter().zip(requests).zip(results) {
+            let ignored =
+                migration::ignored(service, !request.requested.is_empty(), has_selected_nodes);
+            let unserved = result
+                .iter()
+                .flat_map(|assigned| assigned.ports.values().flatten())
+                .take(1);
+            let unserved = unserved.map(|error| (error.reason(), error.to_string()));
+            for (reason, message) in
+                unserved.chain(ignored.into_iter().map(|text| ("SettingIgnored", text)))
+            {
+                if is_new(service.uid(), &message) {
+                    recorder.record(service, EventType::Warning, reason, message);
+                }
+            }
+            let on_nodes = result.iter().filter(|assigned| !assigned.place.is_pool());
+            for (port, _) in on_nodes
+                .flat_map(|assigned| &assigned.ports)
+                .filter(|(_, error)| error.is_none())
+            {
+                for pod in self.node_ports.pods(request, port) {
+                    let message = format!(
+                        "hostPort {}/{} gets no traffic: Service {}/{} had that port of the nodes first",
+                        port.1, port.0, request.namespace, request.name
+                    );
+                    if is_new(pod.uid(), &message) {
+                        recorder.record(&pod, EventType::Warning, "PortUnavailable", message);
+                    }
+                }
+            }
+        }
     }
 
     fn may_rewrite(&self, service: &Service) -> bool {
@@ -198,6 +292,7 @@ impl LoadBalancers {
             reserved_ports: inputs::reserved_ports(
                 &nodes,
                 &self.slices_of("default", "kubernetes"),
+                &self.context.options.reserved_ports,
             ),
         }
     }
@@ -228,6 +323,16 @@ impl LoadBalancers {
             self.context
                 .recorder
                 .record(&service, kind, reason, desired.message.clone());
+        }
+        if let Some(status) = desired.holders_patch(&service, self.context.now()) {
+            service = self
+                .patch_status(&service, json!({"status": status}))
+                .await?;
+            if let Some(holders) = desired.holders.clone() {
+                self.context
+                    .recorder
+                    .record(&service, EventType::Normal, "Announced", holders);
+            }
         }
         if !desired.addresses.is_empty() {
             self.set_finalizer(&service, true).await?;

@@ -115,6 +115,8 @@ pub struct Options {
     pub service_lb: bool,
     /// Their addresses. Empty: those of the nodes.
     pub load_balancer_pool: Vec<std::ops::RangeInclusive<IpAddr>>,
+    /// The ports on which nodes and masters must stay reachable, by protocol. No Service gets them at the nodes' addresses.
+    pub reserved_ports: Vec<(&'static str, u16)>,
     /// The CA that pods use to verify the API server, published as `kube-root-ca.crt`.
     pub root_ca_pem: String,
     /// None: certificate requests are approved but not signed.
@@ -144,6 +146,7 @@ impl Default for Options {
             node_cidr_mask_ipv6: 64,
             service_lb: true,
             load_balancer_pool: Vec::new(),
+            reserved_ports: Vec::new(),
             root_ca_pem: String::new(),
             signing_authority: None,
             sign_account_token: None,

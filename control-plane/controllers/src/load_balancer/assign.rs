@@ -18,20 +18,40 @@ pub(super) struct Request {
     /// For each of its families, whether that is IPv6.
     pub families: Vec<bool>,
     pub ports: BTreeSet<Port>,
-    /// `spec.loadBalancerIP`.
-    pub requested: Option<String>,
+    /// Those of `ports` that it is served at already.
+    pub granted: BTreeSet<Port>,
+    /// Those of the others that a pod or a NodePort has on the nodes, each with its user.
+    pub occupied: BTreeMap<Port, String>,
+    /// `spec.loadBalancerIP`, or an address for each family from MetalLB's annotation.
+    pub requested: Vec<String>,
+    pub selector: BTreeMap<String, String>,
     /// With `externalTrafficPolicy: Local`, the nodes that have its ready endpoints.
     pub local_nodes: Option<BTreeSet<String>>,
     /// The addresses that it has.
     pub current: Vec<IpAddr>,
 }
 
+/// The addresses of a node that is not excluded from load balancers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct NodeAddresses {
+    pub is_ready: bool,
+    pub external: Vec<IpAddr>,
+    pub internal: Vec<IpAddr>,
+    /// Whether its proxy serves addresses that a status does not list. Behind NAT, packets arrive for the InternalIP.
+    pub serves_unlisted: bool,
+}
+
+impl NodeAddresses {
+    fn has(&self, address: &IpAddr) -> bool {
+        self.external.contains(address) || self.internal.contains(address)
+    }
+}
+
 /// What there is to assign.
 #[derive(Debug, Default)]
 pub(super) struct Supply {
     pub pool: Vec<RangeInclusive<IpAddr>>,
-    /// The addresses of the nodes that can serve.
-    pub nodes: BTreeMap<String, Vec<IpAddr>>,
+    pub nodes: BTreeMap<String, NodeAddresses>,
     /// Addresses of any node, and of Services that other controllers serve: never taken from the pool.
     pub in_use: BTreeSet<IpAddr>,
     /// Ports on which the nodes must stay reachable.
@@ -40,24 +60,49 @@ pub(super) struct Supply {
 
 /// Where a Service is served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Assignment {
-    Nodes(Vec<IpAddr>),
-    Pool(Vec<IpAddr>),
+pub(super) struct Assignment {
+    pub addresses: Vec<IpAddr>,
+    pub place: Place,
+    /// Each of its ports, with the reason if it is not served.
+    pub ports: BTreeMap<Port, Option<Unassigned>>,
+}
+
+/// Where Services compete for ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    AllNodes,
+    Node(IpAddr),
+    /// By the first of a Service's addresses.
+    Pool(IpAddr),
+}
+
+impl Place {
+    pub fn is_pool(self) -> bool {
+        matches!(self, Self::Pool(_))
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        self == other
+            || matches!(
+                (self, other),
+                (Self::AllNodes, Self::Node(_)) | (Self::Node(_), Self::AllNodes)
+            )
+    }
 }
 
 /// Why a Service has no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unassigned {
-    #[error("port {}/{} of the nodes is used by Service {by}: choose another port, or set --load-balancer-pool", port.1, port.0)]
+    #[error("port {}/{} of the nodes is used by {by}: choose another port, or set --load-balancer-pool", port.1, port.0)]
     PortInUse { port: Port, by: String },
     #[error("port {}/{} is needed to reach the nodes themselves: choose another port, or set --load-balancer-pool", .0.1, .0.0)]
     PortReserved(Port),
     #[error(
-        "spec.loadBalancerIP {0:?} is neither in --load-balancer-pool nor the address of a ready node, in one of spec.ipFamilies"
+        "spec.loadBalancerIP {0:?} is neither in --load-balancer-pool nor the address of a node, in one of spec.ipFamilies"
     )]
     UnknownAddress(String),
     #[error(
-        "spec.loadBalancerIP {0} is in use: to share it, Services of one namespace must all request it, with different ports and externalTrafficPolicy Cluster"
+        "spec.loadBalancerIP {0} is in use: to share it, Services of one namespace must all request it, with different ports and either externalTrafficPolicy Cluster or the same selector"
     )]
     AddressInUse(IpAddr),
     #[error("--load-balancer-pool has no free address of the Service's IP families")]
@@ -78,30 +123,48 @@ impl Unassigned {
     }
 }
 
-/// One result for each request. Services that have addresses keep them; among the others the first come first.
+/// One result for each request. Services keep the addresses and ports that they have; for the rest the first come first.
+///
+/// A Service that is served and gains a port that is in use goes on without that port. A new one gets all its ports or none.
 pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assignment, Unassigned>> {
-    let mut order: Vec<usize> = (0..requests.len()).collect();
-    order.sort_by_key(|index| {
-        let request = &requests[*index];
-        let requested = request.requested.as_ref().map(|text| text.parse().ok());
-        match requested {
-            None if !request.current.is_empty() => 0,
-            Some(Some(address)) if request.current.contains(&address) => 0,
-            Some(_) => 1,
-            None => 2,
-        }
+    let mut order: Vec<_> = requests.iter().enumerate().collect();
+    order.sort_by_key(|(_, request)| {
+        // A Service that asks for a further family, or for all nodes in place of one, is new there.
+        let has_family = |ipv6: &bool| request.current.iter().any(|a| a.is_ipv6() == *ipv6);
+        (
+            !request.is_incumbent(),
+            request.requested.is_empty(),
+            !request.families.iter().all(has_family),
+        )
     });
     let mut taken = Taken {
         supply,
         held: requests.iter().flat_map(|r| r.current.clone()).collect(),
         pool: BTreeMap::new(),
-        node_ports: BTreeMap::new(),
+        ports: BTreeMap::new(),
     };
-    let results: BTreeMap<_, _> = order
-        .into_iter()
-        .map(|index| (index, taken.assign(&requests[index])))
+    let incumbents = order.iter().filter(|(_, request)| request.is_incumbent());
+    let mut results: BTreeMap<_, _> = incumbents
+        .map(|(index, request)| (*index, taken.keep(request)))
         .collect();
+    for (index, request) in order {
+        let result = match results.remove(&index) {
+            Some(kept) => kept.and_then(|kept| taken.extend(request, kept)),
+            None => taken.admit(request),
+        };
+        results.insert(index, result);
+    }
     results.into_values().collect()
+}
+
+impl Request {
+    fn is_incumbent(&self) -> bool {
+        let has = |text: &String| {
+            text.parse()
+                .is_ok_and(|address| self.current.contains(&address))
+        };
+        !self.current.is_empty() && self.requested.iter().all(has)
+    }
 }
 
 /// What the requests before have got.
@@ -110,114 +173,180 @@ struct Taken<'a> {
     /// Addresses in some Service's status: free only once that has changed.
     held: BTreeSet<IpAddr>,
     pool: BTreeMap<IpAddr, Vec<&'a Request>>,
-    /// Who has a port, on one node's address or on all.
-    node_ports: BTreeMap<&'a Port, Vec<(&'a Request, Option<IpAddr>)>>,
+    ports: BTreeMap<&'a Port, Vec<(&'a Request, Place)>>,
 }
 
 impl<'a> Taken<'a> {
-    fn assign(&mut self, request: &'a Request) -> Result<Assignment, Unassigned> {
-        let Some(text) = &request.requested else {
-            return match self.supply.pool.is_empty() {
-                true => self.on_nodes(request, None),
-                false => self.in_pool(request, None),
-            };
-        };
-        let address = text.parse::<IpAddr>().ok();
-        let mut of_nodes = self.supply.nodes.values().flatten();
-        match address.filter(|address| request.families.contains(&address.is_ipv6())) {
-            Some(address) if of_nodes.any(|a| *a == address) => {
-                self.on_nodes(request, Some(address))
-            }
-            Some(address) if self.is_in_pool(address) => self.in_pool(request, Some(address)),
-            _ => Err(Unassigned::UnknownAddress(text.clone())),
+    fn keep(&mut self, request: &'a Request) -> Result<Assignment, Unassigned> {
+        let assignment = self.addresses(request)?;
+        Ok(self.take(request, request.granted.iter(), assignment))
+    }
+
+    fn extend(&mut self, request: &'a Request, kept: Assignment) -> Result<Assignment, Unassigned> {
+        let assignment = self.take(request, request.ports.difference(&request.granted), kept);
+        let errors: Option<Vec<_>> = assignment.ports.values().cloned().collect();
+        errors
+            .and_then(|mut all| all.pop())
+            .map_or(Ok(assignment), Err)
+    }
+
+    fn admit(&mut self, request: &'a Request) -> Result<Assignment, Unassigned> {
+        let assignment = self.addresses(request)?;
+        match request
+            .ports
+            .iter()
+            .find_map(|port| self.conflict(request, port, assignment.place))
+        {
+            Some(error) => Err(error),
+            None => Ok(self.take(request, request.ports.iter(), assignment)),
         }
     }
 
-    fn on_nodes(
+    /// Takes the addresses, and those of the ports that are free.
+    fn take(
         &mut self,
         request: &'a Request,
-        only: Option<IpAddr>,
-    ) -> Result<Assignment, Unassigned> {
-        for port in &request.ports {
-            if self.supply.reserved_ports.contains(port) {
-                return Err(Unassigned::PortReserved(port.clone()));
+        ports: impl Iterator<Item = &'a Port>,
+        mut to: Assignment,
+    ) -> Assignment {
+        for address in to.addresses.iter().filter(|_| to.place.is_pool()) {
+            self.pool.entry(*address).or_default().push(request);
+        }
+        for port in ports {
+            let conflict = self.conflict(request, port, to.place);
+            if conflict.is_none() {
+                self.ports
+                    .entry(port)
+                    .or_default()
+                    .push((request, to.place));
             }
-            let mut users = self.node_ports.get(port).into_iter().flatten();
-            let clash = users.find(|(other, at)| {
-                other.families.iter().any(|f| request.families.contains(f))
-                    && (at.is_none() || only.is_none() || *at == only)
-            });
-            if let Some((other, _)) = clash {
-                let (port, by) = (port.clone(), format!("{}/{}", other.namespace, other.name));
-                return Err(Unassigned::PortInUse { port, by });
-            }
+            to.ports.insert(port.clone(), conflict);
         }
-        let addresses = only.map_or_else(|| self.node_addresses(request), |address| vec![address]);
-        if addresses.is_empty() {
-            return Err(Unassigned::NoNodes);
-        }
-        for port in &request.ports {
-            self.node_ports
-                .entry(port)
-                .or_default()
-                .push((request, only));
-        }
-        Ok(Assignment::Nodes(addresses))
+        to
     }
 
-    /// With a local policy those of nodes with endpoints, unless there is none.
-    fn node_addresses(&self, request: &Request) -> Vec<IpAddr> {
-        let nodes = &self.supply.nodes;
-        let local = request.local_nodes.as_ref();
-        let local = local.filter(|local| local.iter().any(|name| nodes.contains_key(name)));
-        let chosen = nodes
+    fn conflict(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
+        let mut users = self.ports.get(port).into_iter().flatten();
+        let user = users.find(|(other, at)| {
+            at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f))
+        });
+        if let Place::Pool(address) = place {
+            return user.map(|_| Unassigned::AddressInUse(address));
+        }
+        if self.supply.reserved_ports.contains(port) {
+            return Some(Unassigned::PortReserved(port.clone()));
+        }
+        let user = user.map(|(other, _)| format!("Service {}/{}", other.namespace, other.name));
+        let by = user.or_else(|| request.occupied.get(port).cloned())?;
+        Some(Unassigned::PortInUse {
+            port: port.clone(),
+            by,
+        })
+    }
+
+    /// An assignment without ports.
+    fn addresses(&self, request: &Request) -> Result<Assignment, Unassigned> {
+        let is_of_node =
+            |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));
+        let parse = |text: &String| {
+            let address = text
+                .parse::<IpAddr>()
+                .ok()
+                .filter(|a| request.families.contains(&a.is_ipv6()));
+            address
+                .filter(|a| is_of_node(a) || self.is_in_pool(*a))
+                .ok_or_else(|| Unassigned::UnknownAddress(text.clone()))
+        };
+        let requested = request
+            .requested
             .iter()
-            .filter(|(name, _)| local.is_none_or(|local| local.contains(*name)));
-        let all: Vec<IpAddr> = chosen
-            .take(MAX_NODES)
-            .flat_map(|(_, addresses)| addresses.clone())
-            .collect();
+            .map(parse)
+            .collect::<Result<Vec<_>, _>>()?;
+        let (addresses, place) = match requested[..] {
+            [address] if is_of_node(&address) => (requested, Place::Node(address)),
+            [] if self.supply.pool.is_empty() => {
+                let mut addresses = self.node_addresses(request);
+                if addresses.is_empty() {
+                    // While no node is Ready, as when the only one reboots, the Service must not lose its ports.
+                    addresses.extend(request.current.iter().copied().filter(is_of_node));
+                }
+                addresses.first().ok_or(Unassigned::NoNodes)?;
+                (addresses, Place::AllNodes)
+            }
+            _ => {
+                let addresses = self.pool_addresses(request, &requested)?;
+                let first = *requested
+                    .first()
+                    .or(addresses.first())
+                    .ok_or(Unassigned::PoolExhausted)?;
+                (addresses, Place::Pool(first))
+            }
+        };
+        Ok(Assignment {
+            addresses,
+            place,
+            ports: BTreeMap::new(),
+        })
+    }
+
+    /// With a local policy those of nodes with endpoints, unless there is none. Where there are ExternalIPs, private addresses are left
+    /// out, as in k3s: external-dns would publish them.
+    fn node_addresses(&self, request: &Request) -> Vec<IpAddr> {
+        let ready = || self.supply.nodes.iter().filter(|(_, node)| node.is_ready);
+        let local = request.local_nodes.as_ref();
+        let local = local.filter(|local| ready().any(|(name, _)| local.contains(name)));
+        let chosen = ready().filter(|(name, _)| local.is_none_or(|local| local.contains(*name)));
+        let chosen: Vec<_> = chosen.take(MAX_NODES).map(|(_, node)| node).collect();
         let of_family = |ipv6: &bool| {
-            let of_family = all.iter().filter(|address| address.is_ipv6() == *ipv6);
-            of_family.copied().collect::<BTreeSet<_>>()
+            let is_wanted = |address: &&IpAddr| address.is_ipv6() == *ipv6;
+            let mut all: BTreeSet<IpAddr> = chosen
+                .iter()
+                .flat_map(|node| &node.external)
+                .filter(is_wanted)
+                .copied()
+                .collect();
+            let has_external = !all.is_empty();
+            let private = chosen
+                .iter()
+                .filter(|node| !(has_external && node.serves_unlisted));
+            all.extend(private.flat_map(|node| &node.internal).filter(is_wanted));
+            all
         };
         request.families.iter().flat_map(of_family).collect()
     }
 
-    fn in_pool(
-        &mut self,
-        request: &'a Request,
-        requested: Option<IpAddr>,
-    ) -> Result<Assignment, Unassigned> {
-        if let Some(address) = requested.filter(|address| !self.may_have(request, *address)) {
-            return Err(Unassigned::AddressInUse(address));
+    fn pool_addresses(
+        &self,
+        request: &Request,
+        requested: &[IpAddr],
+    ) -> Result<Vec<IpAddr>, Unassigned> {
+        if let Some(address) = requested
+            .iter()
+            .find(|address| !self.may_have(request, **address))
+        {
+            return Err(Unassigned::AddressInUse(*address));
         }
         let of_family = |ipv6: &bool| {
-            let kept = request.current.iter().copied();
-            let kept = kept.filter(|a| self.is_in_pool(*a) && self.is_free(*a));
-            let mut known = requested.into_iter().chain(kept);
+            let kept = request
+                .current
+                .iter()
+                .filter(|a| self.is_in_pool(**a) && self.is_free(**a));
+            let mut known = requested.iter().chain(kept).copied();
             known
                 .find(|address| address.is_ipv6() == *ipv6)
                 .or_else(|| self.first_free(*ipv6))
         };
-        let addresses: Vec<IpAddr> = request.families.iter().filter_map(of_family).collect();
-        if addresses.is_empty() {
-            return Err(Unassigned::PoolExhausted);
-        }
-        for address in &addresses {
-            self.pool.entry(*address).or_default().push(request);
-        }
-        Ok(Assignment::Pool(addresses))
+        Ok(request.families.iter().filter_map(of_family).collect())
     }
 
-    /// One node announces an address, so Services that share it cannot each ask for a node with their endpoints.
+    /// One node announces an address, so Services with a local policy can share it only if they select the same pods.
     fn may_have(&self, request: &Request, address: IpAddr) -> bool {
         let shares = |other: &&Request| {
+            let is_anywhere = other.local_nodes.is_none() && request.local_nodes.is_none();
+            let has_same_pods = !request.selector.is_empty() && other.selector == request.selector;
             other.namespace == request.namespace
                 && other.requested == request.requested
-                && other.ports.is_disjoint(&request.ports)
-                && other.local_nodes.is_none()
-                && request.local_nodes.is_none()
+                && (is_anywhere || has_same_pods)
         };
         !self.supply.in_use.contains(&address)
             && self.pool.get(&address).into_iter().flatten().all(shares)
@@ -256,119 +385,4 @@ fn next(address: IpAddr) -> Option<IpAddr> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ip(text: &str) -> IpAddr {
-        text.parse().expect("an address")
-    }
-
-    /// `PORT [want=IP] [has=IP] [local=NODE] [ns=NAME] [dual]`.
-    fn request(text: &str) -> Request {
-        let mut request = Request {
-            families: vec![false],
-            name: "s".into(),
-            ..Request::default()
-        };
-        for word in text.split(' ') {
-            match word.split_once('=') {
-                Some(("want", address)) => request.requested = Some(address.into()),
-                Some(("has", address)) => request.current.push(ip(address)),
-                Some(("local", node)) => request.local_nodes = Some([node.into()].into()),
-                Some((_, namespace)) => request.namespace = namespace.into(),
-                None if word == "dual" => request.families.push(true),
-                None => drop(
-                    request
-                        .ports
-                        .insert(("TCP".into(), word.parse().expect("a port"))),
-                ),
-            }
-        }
-        request
-    }
-
-    fn check(pool: bool, rows: &[(&str, &str)]) {
-        let ranges = [
-            ip("10.0.1.1")..=ip("10.0.1.3"),
-            ip("fd01::1")..=ip("fd01::ffff:ffff"),
-        ];
-        let supply = Supply {
-            pool: ranges.into_iter().filter(|_| pool).collect(),
-            nodes: [
-                ("a".into(), vec![ip("10.0.0.1"), ip("fd00::1")]),
-                ("b".into(), vec![ip("10.0.0.2")]),
-            ]
-            .into(),
-            in_use: [ip("10.0.1.2")].into(),
-            reserved_ports: [("TCP".into(), 22)].into(),
-        };
-        let requests: Vec<_> = rows.iter().map(|(text, _)| request(text)).collect();
-        for ((text, expect), result) in rows.iter().zip(assign(&requests, &supply)) {
-            let found = match result {
-                Ok(Assignment::Nodes(all) | Assignment::Pool(all)) => all
-                    .iter()
-                    .map(IpAddr::to_string)
-                    .collect::<Vec<_>>()
-                    .join(" "),
-                Err(error) => error.reason().to_owned(),
-            };
-            assert_eq!(found, *expect, "{text}");
-        }
-    }
-
-    #[test]
-    fn without_a_pool_each_port_of_the_nodes_has_one_service() {
-        check(
-            false,
-            &[
-                ("80", "PortUnavailable"),
-                ("80 has=10.0.0.1", "10.0.0.1 10.0.0.2"),
-                ("81 dual", "10.0.0.1 10.0.0.2 fd00::1"),
-                ("82 local=b", "10.0.0.2"),
-                ("83 local=gone", "10.0.0.1 10.0.0.2"),
-                ("84 want=10.0.0.1", "10.0.0.1"),
-                ("84 want=10.0.0.2", "10.0.0.2"),
-                ("84", "PortUnavailable"),
-                ("22", "PortUnavailable"),
-                ("85 want=10.9.9.9", "AddressUnavailable"),
-                ("86 want=nonsense", "AddressUnavailable"),
-            ],
-        );
-    }
-
-    #[test]
-    fn a_pool_address_stays_with_its_service() {
-        check(
-            true,
-            &[
-                ("80 dual", "10.0.1.3 fd01::1"),
-                ("80 has=10.0.1.1", "10.0.1.1"),
-                ("81 want=10.0.1.1", "AddressUnavailable"),
-                ("81 want=10.0.1.2", "AddressUnavailable"),
-                ("80", "PoolExhausted"),
-                ("80 want=10.0.0.1", "10.0.0.1"),
-            ],
-        );
-        check(
-            true,
-            &[
-                ("80 has=10.0.0.1", "10.0.1.3"),
-                ("22 has=10.0.1.1", "10.0.1.1"),
-            ],
-        );
-    }
-
-    #[test]
-    fn an_address_is_shared_only_by_consent() {
-        check(
-            true,
-            &[
-                ("80 want=10.0.1.1", "10.0.1.1"),
-                ("81 want=10.0.1.1", "10.0.1.1"),
-                ("81 want=10.0.1.1", "AddressUnavailable"),
-                ("82 want=10.0.1.1 ns=other", "AddressUnavailable"),
-                ("83 want=10.0.1.1 local=a", "AddressUnavailable"),
-            ],
-        );
-    }
-}
+mod tests;

@@ -1,28 +1,28 @@
 //! Services, Nodes and EndpointSlices as the assignment needs them. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use super::assign::{Port, Request};
-use super::status;
+use super::assign::{NodeAddresses, Port, Request};
+use super::{migration, status};
 use crate::support::{Meta, is_ready_node};
 
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// SSH, the store, metrics, and the tunnels between nodes.
-const RESERVED_PORTS: [(&str, i32); 7] = [
-    ("TCP", 22),
-    ("TCP", 2379),
-    ("TCP", 2380),
-    ("TCP", 10257),
-    ("TCP", 10259),
-    ("UDP", 8472),
-    ("UDP", 51820),
-];
+/// Agents set these two on their Nodes.
+const ANNOUNCED: &str = "xebec.io/announced-addresses";
+const SERVED: &str = "xebec.io/load-balancer-addresses";
+/// SSH, and the default ports of the store, of the service proxy's health checks and of metrics, which other machines may have kept.
+const RESERVED_TCP_PORTS: [i32; 6] = [22, 2379, 2380, 10256, 10257, 10259];
+
+pub(super) fn port(protocol: Option<&str>, number: i32) -> Port {
+    (protocol.unwrap_or("TCP").to_owned(), number)
+}
 
 pub(super) fn is_local(service: &Service) -> bool {
     service
@@ -35,10 +35,15 @@ pub(super) fn is_local(service: &Service) -> bool {
 /// `slices` are the Service's, and are asked for only if they matter.
 pub(super) fn request(
     service: &Service,
+    pool: &[RangeInclusive<IpAddr>],
     slices: impl FnOnce() -> Vec<Arc<EndpointSlice>>,
 ) -> Request {
     let spec = service.spec.clone().unwrap_or_default();
-    let ports = spec.ports.into_iter().flatten();
+    let ports = spec.ports.iter().flatten();
+    let ports: BTreeSet<Port> = ports
+        .map(|one| port(one.protocol.as_deref(), one.port))
+        .collect();
+    let requested = spec.load_balancer_ip.filter(|address| !address.is_empty());
     Request {
         namespace: service.namespace().to_owned(),
         name: service.name().to_owned(),
@@ -48,10 +53,14 @@ pub(super) fn request(
             .flatten()
             .map(|family| family == "IPv6")
             .collect(),
-        ports: ports
-            .map(|port| (port.protocol.unwrap_or_else(|| "TCP".into()), port.port))
-            .collect(),
-        requested: spec.load_balancer_ip.filter(|address| !address.is_empty()),
+        granted: status::granted_ports(service, &ports),
+        ports,
+        occupied: BTreeMap::new(),
+        requested: requested.map_or_else(
+            || migration::requested_addresses(service, pool),
+            |one| vec![one],
+        ),
+        selector: spec.selector.unwrap_or_default(),
         local_nodes: is_local(service).then(|| nodes_with_endpoints(&slices())),
         current: status::addresses(service),
     }
@@ -79,23 +88,31 @@ pub(super) fn node_addresses(node: &Node, kind: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Where a node serves, its ExternalIPs first; none if it cannot. Behind NAT, packets arrive for its InternalIP.
-pub(super) fn serving_addresses(node: &Node) -> Option<Vec<IpAddr>> {
-    let serves =
-        is_ready_node(node) && !node.is_deleting() && !node.labels().contains_key(EXCLUDED);
-    serves.then(|| {
-        [
-            node_addresses(node, "ExternalIP"),
-            node_addresses(node, "InternalIP"),
-        ]
-        .concat()
+/// None if the node is not to serve.
+pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
+    (!node.is_deleting() && !node.labels().contains_key(EXCLUDED)).then(|| NodeAddresses {
+        is_ready: is_ready_node(node),
+        external: node_addresses(node, "ExternalIP"),
+        internal: node_addresses(node, "InternalIP"),
+        serves_unlisted: node.annotation(SERVED).is_some(),
     })
+}
+
+/// The pool addresses that a node holds. One that is not Ready may be unable to say that it has lost them.
+pub(super) fn announced(node: &Node) -> Vec<IpAddr> {
+    let listed = node.annotation(ANNOUNCED).filter(|_| is_ready_node(node));
+    listed
+        .into_iter()
+        .flat_map(|all| all.split(','))
+        .filter_map(|one| one.parse().ok())
+        .collect()
 }
 
 /// `api_slices` are those of the Service `kubernetes`.
 pub(super) fn reserved_ports(
     nodes: &[Arc<Node>],
     api_slices: &[Arc<EndpointSlice>],
+    configured: &[(&str, u16)],
 ) -> BTreeSet<Port> {
     let of_agents = nodes.iter().filter_map(|node| {
         let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;
@@ -107,8 +124,13 @@ pub(super) fn reserved_ports(
         .filter_map(|port| port.port);
     let all = of_agents
         .chain(of_api)
+        .chain(RESERVED_TCP_PORTS)
         .map(|port| ("TCP", port))
-        .chain(RESERVED_PORTS);
+        .chain(
+            configured
+                .iter()
+                .map(|(protocol, port)| (*protocol, i32::from(*port))),
+        );
     all.map(|(protocol, port)| (protocol.to_owned(), port))
         .collect()
 }

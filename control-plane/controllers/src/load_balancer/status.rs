@@ -1,18 +1,24 @@
 //! A Service's status as this controller writes it, and what the status says about who serves the Service. Pure.
 //!
-//! The condition's message lists the addresses that were written. Other addresses are therefore another controller's.
+//! The condition's message lists the addresses that were written. Other addresses are therefore another controller's. The first
+//! address lists the ports that the Service has got, at all addresses; nodes serve no others.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::api::core::v1::{PortStatus, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::assign::{Assignment, Unassigned};
+use super::assign::{Assignment, Port, Unassigned};
 use crate::support::Meta;
 
 const CONDITION: &str = "xebec.io/LoadBalancer";
+/// Names the nodes that hold a Service's pool addresses.
+const ANNOUNCED: &str = "xebec.io/Announced";
+/// The `error` of a port that is not served.
+const PORT_UNAVAILABLE: &str = "xebec.io/PortUnavailable";
 /// The `loadBalancerClass` that asks for this controller even where another one is the default.
 pub(super) const CLASS: &str = "xebec.io/servicelb";
 /// The reason of a Service whose addresses another controller keeps removing.
@@ -63,10 +69,12 @@ pub(super) fn class(service: &Service) -> Option<&str> {
 }
 
 pub(super) fn condition(service: &Service) -> Option<&Condition> {
+    condition_of(service, CONDITION)
+}
+
+fn condition_of<'a>(service: &'a Service, kind: &str) -> Option<&'a Condition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    conditions
-        .iter()
-        .find(|condition| condition.type_ == CONDITION)
+    conditions.iter().find(|condition| condition.type_ == kind)
 }
 
 fn ingress(service: &Service) -> impl Iterator<Item = Option<&String>> {
@@ -88,6 +96,34 @@ pub(super) fn addresses(service: &Service) -> Vec<IpAddr> {
     ingress(service).filter_map(|ip| ip?.parse().ok()).collect()
 }
 
+fn ports(service: &Service) -> Option<&[PortStatus]> {
+    service
+        .status
+        .as_ref()?
+        .load_balancer
+        .as_ref()?
+        .ingress
+        .as_ref()?
+        .first()?
+        .ports
+        .as_deref()
+}
+
+/// Those of `wanted` at which the Service is served. Version 0.3 lists none, and serves all.
+pub(super) fn granted_ports(service: &Service, wanted: &BTreeSet<Port>) -> BTreeSet<Port> {
+    match ports(service) {
+        Some(listed) => {
+            let served = listed.iter().filter(|one| one.error.is_none());
+            served
+                .map(|one| (one.protocol.clone(), one.port))
+                .filter(|port| wanted.contains(port))
+                .collect()
+        }
+        None if has_ingress(service) => wanted.clone(),
+        None => BTreeSet::new(),
+    }
+}
+
 fn has_our_ingress(service: &Service) -> bool {
     condition(service).is_some_and(|c| c.message == served_at(&addresses(service)))
 }
@@ -98,25 +134,53 @@ fn served_at(addresses: &[IpAddr]) -> String {
 }
 
 /// The status that a Service should have.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Desired {
+    ports: Vec<PortStatus>,
+    /// The message of the condition that names the holders.
+    pub holders: Option<String>,
     pub addresses: Vec<IpAddr>,
     pub reason: &'static str,
     pub message: String,
 }
 
 impl Desired {
-    pub fn of(result: Result<Assignment, Unassigned>) -> Self {
-        let (reason, addresses) = match result {
-            Ok(Assignment::Nodes(addresses)) => ("NodeAddresses", addresses),
-            Ok(Assignment::Pool(addresses)) => ("PoolAddress", addresses),
+    /// `holders` has the nodes that announce each pool address.
+    pub fn of(
+        result: Result<Assignment, Unassigned>,
+        holders: &BTreeMap<IpAddr, Vec<String>>,
+    ) -> Self {
+        let Assignment {
+            addresses,
+            place,
+            ports,
+        } = match result {
+            Ok(assignment) => assignment,
             Err(error) => return Self::pending(error.reason(), error.to_string()),
         };
-        let message = served_at(&addresses);
+        let ports = ports
+            .into_iter()
+            .map(|((protocol, port), error)| PortStatus {
+                protocol,
+                port,
+                error: error.map(|_| PORT_UNAVAILABLE.to_owned()),
+            });
+        let held = addresses.iter().filter_map(|address| {
+            Some(format!(
+                "{address} is announced by node {}",
+                holders.get(address)?.join(" or ")
+            ))
+        });
         Self {
+            ports: ports.collect(),
+            holders: held.reduce(|a, b| format!("{a}; {b}")),
+            reason: if place.is_pool() {
+                "PoolAddress"
+            } else {
+                "NodeAddresses"
+            },
+            message: served_at(&addresses),
             addresses,
-            reason,
-            message,
         }
     }
 
@@ -129,7 +193,9 @@ impl Desired {
     /// For a Service without a class, in a cluster where another controller serves `example`.
     pub fn left_to_other(example: &Service) -> Self {
         let message = format!(
-            "left to the controller that serves Service {}/{}: set spec.loadBalancerClass to {CLASS} to have Xebec serve it",
+            "left to the controller that serves Service {0}/{1}. Create this Service with spec.loadBalancerClass {CLASS} to have Xebec \
+             serve it. If that controller was removed, clear the status that it has left: kubectl -n {0} patch service {1} \
+             --subresource=status -p '{{\"status\":{{\"loadBalancer\":{{\"ingress\":null}}}}}}'",
             example.namespace(),
             example.name()
         );
@@ -138,9 +204,9 @@ impl Desired {
 
     fn pending(reason: &'static str, message: String) -> Self {
         Self {
-            addresses: Vec::new(),
             reason,
             message,
+            ..Self::default()
         }
     }
 
@@ -149,6 +215,7 @@ impl Desired {
         let old = condition(service);
         if old.is_some_and(|c| c.reason == self.reason && c.message == self.message)
             && addresses(service) == self.addresses
+            && ports(service).unwrap_or_default() == self.ports
         {
             return None;
         }
@@ -160,20 +227,38 @@ impl Desired {
         let since = old
             .filter(|c| c.status == status)
             .map_or(now, |c| c.last_transition_time.0);
-        let ingress: Vec<Value> = self
+        let mut ingress: Vec<Value> = self
             .addresses
             .iter()
             .map(|ip| json!({"ip": ip, "ipMode": "VIP"}))
             .collect();
+        if let Some(first) = ingress.first_mut() {
+            first["ports"] = json!(self.ports);
+        }
         let condition = json!({"type": CONDITION, "status": status, "reason": self.reason, "message": self.message,
-            "lastTransitionTime": k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(since)});
+            "lastTransitionTime": Time(since)});
         Some(json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]}))
+    }
+
+    /// The same for the condition that names the holders.
+    pub fn holders_patch(&self, service: &Service, now: Timestamp) -> Option<Value> {
+        let condition = match &self.holders {
+            same if same.as_ref() == condition_of(service, ANNOUNCED).map(|c| &c.message) => {
+                return None;
+            }
+            Some(message) => {
+                json!({"type": ANNOUNCED, "status": "True", "reason": "Elected", "message": message, "lastTransitionTime": Time(now)})
+            }
+            None => json!({"type": ANNOUNCED, "$patch": "delete"}),
+        };
+        Some(json!({"conditions": [condition]}))
     }
 }
 
 /// The strategic merge patch that takes what is ours out of the status.
 pub(super) fn release(service: &Service) -> Value {
-    let mut status = json!({"conditions": [{"type": CONDITION, "$patch": "delete"}]});
+    let conditions = [CONDITION, ANNOUNCED].map(|kind| json!({"type": kind, "$patch": "delete"}));
+    let mut status = json!({"conditions": conditions});
     if has_our_ingress(service) {
         status["loadBalancer"] = json!({"ingress": null});
     }

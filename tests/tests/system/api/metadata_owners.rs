@@ -426,6 +426,24 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/self-fence", By("node/core/src/self_fence.rs")),
     ("xebec.io/servicelb", NoMark),
     (
+        "xebec.io/Announced",
+        By("control-plane/controllers/src/load_balancer/status.rs"),
+    ),
+    (
+        "xebec.io/PortUnavailable",
+        By("control-plane/controllers/src/load_balancer/status.rs"),
+    ),
+    (
+        "xebec.io/announced-addresses",
+        By("node/network/src/routes/publish.rs"),
+    ),
+    (
+        "xebec.io/load-balancer-addresses",
+        By("node/network/src/routes/publish.rs"),
+    ),
+    ("svccontroller.k3s.cattle.io/enablelb", User),
+    ("svccontroller.k3s.cattle.io/lbpool", User),
+    (
         "xebec.io/wireguard-public-key",
         By("node/network/src/routes/publish.rs"),
     ),

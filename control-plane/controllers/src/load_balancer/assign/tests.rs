@@ -1,0 +1,169 @@
+//! Tables of competing Services, and a property of any sequence of edits.
+
+use super::*;
+
+fn ip(text: &str) -> IpAddr {
+    text.parse().expect("an address")
+}
+
+/// `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [ns=NAME] [dual]`.
+fn request(text: &str) -> Request {
+    let mut request = Request {
+        families: vec![false],
+        name: "s".into(),
+        ..Request::default()
+    };
+    for word in text.split(' ') {
+        match word.split_once('=') {
+            Some(("want", address)) => request.requested.push(address.into()),
+            Some(("app", app)) => request.selector.extend([("app".into(), app.into())]),
+            Some(("has", address)) => request.current.push(ip(address)),
+            Some(("local", node)) => request.local_nodes = Some([node.into()].into()),
+            Some((_, namespace)) => request.namespace = namespace.into(),
+            None if word == "dual" => request.families.push(true),
+            None => drop(
+                request
+                    .ports
+                    .insert(("TCP".into(), word.parse().expect("a port"))),
+            ),
+        }
+    }
+    if !request.current.is_empty() {
+        request.granted.clone_from(&request.ports);
+    }
+    request
+}
+
+fn supply(pool: bool) -> Supply {
+    let node = |internal| NodeAddresses {
+        is_ready: true,
+        internal,
+        ..NodeAddresses::default()
+    };
+    let ranges = [
+        ip("10.0.1.1")..=ip("10.0.1.3"),
+        ip("fd01::1")..=ip("fd01::ffff:ffff"),
+    ];
+    Supply {
+        pool: ranges.into_iter().filter(|_| pool).collect(),
+        nodes: [
+            ("a".into(), node(vec![ip("10.0.0.1"), ip("fd00::1")])),
+            ("b".into(), node(vec![ip("10.0.0.2")])),
+        ]
+        .into(),
+        in_use: [ip("10.0.1.2")].into(),
+        reserved_ports: [("TCP".into(), 22)].into(),
+    }
+}
+
+fn check(pool: bool, rows: &[(&str, &str)]) {
+    let requests: Vec<_> = rows.iter().map(|(text, _)| request(text)).collect();
+    for ((text, expect), result) in rows.iter().zip(assign(&requests, &supply(pool))) {
+        let found = match result {
+            Ok(assignment) => assignment
+                .addresses
+                .iter()
+                .map(IpAddr::to_string)
+                .collect::<Vec<_>>()
+                .join(" "),
+            Err(error) => error.reason().to_owned(),
+        };
+        assert_eq!(found, *expect, "{text}");
+    }
+}
+
+#[test]
+fn without_a_pool_each_port_of_the_nodes_has_one_service() {
+    check(
+        false,
+        &[
+            ("80", "PortUnavailable"),
+            ("80 has=10.0.0.1", "10.0.0.1 10.0.0.2"),
+            ("81 dual", "10.0.0.1 10.0.0.2 fd00::1"),
+            ("82 local=b", "10.0.0.2"),
+            ("83 local=gone", "10.0.0.1 10.0.0.2"),
+            ("84 want=10.0.0.1", "10.0.0.1"),
+            ("84 want=10.0.0.2", "10.0.0.2"),
+            ("84", "PortUnavailable"),
+            ("22", "PortUnavailable"),
+            ("85 want=10.9.9.9", "AddressUnavailable"),
+            ("86 want=nonsense", "AddressUnavailable"),
+        ],
+    );
+}
+
+#[test]
+fn a_pool_address_stays_with_its_service() {
+    check(
+        true,
+        &[
+            ("80 dual", "10.0.1.3 fd01::1"),
+            ("80 has=10.0.1.1", "10.0.1.1"),
+            ("81 want=10.0.1.1", "AddressUnavailable"),
+            ("81 want=10.0.1.2", "AddressUnavailable"),
+            ("80", "PoolExhausted"),
+            ("80 want=10.0.0.1", "10.0.0.1"),
+        ],
+    );
+    check(
+        true,
+        &[
+            ("80 has=10.0.0.1", "10.0.1.3"),
+            ("22 has=10.0.1.1", "10.0.1.1"),
+        ],
+    );
+}
+
+#[test]
+fn an_address_is_shared_only_by_consent() {
+    check(
+        true,
+        &[
+            ("80 want=10.0.1.1", "10.0.1.1"),
+            ("81 want=10.0.1.1", "10.0.1.1"),
+            ("81 want=10.0.1.1", "AddressUnavailable"),
+            ("82 want=10.0.1.1 ns=other", "AddressUnavailable"),
+            ("83 want=10.0.1.1 local=a", "AddressUnavailable"),
+            ("53 want=10.0.1.3 local=a app=dns", "10.0.1.3"),
+            ("80 want=10.0.1.3 local=a app=dns", "10.0.1.3"),
+            ("81 want=10.0.1.3 local=a app=web", "AddressUnavailable"),
+        ],
+    );
+}
+
+#[test]
+fn an_external_address_hides_private_ones_that_no_proxy_needs() {
+    let mut supply = supply(false);
+    let node = supply.nodes.get_mut("a").unwrap();
+    (node.external, node.serves_unlisted) = (vec![ip("203.0.113.7")], true);
+    let assigned = assign(&[request("80 dual")], &supply).remove(0).unwrap();
+    assert_eq!(
+        assigned.addresses,
+        ["10.0.0.2", "203.0.113.7", "fd00::1"].map(ip)
+    );
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_edit_and_no_outage_takes_a_port_from_its_service(
+        shares_pool_address: bool,
+        edits in proptest::collection::vec((0..4usize, 80..84, proptest::bool::weighted(0.8)), 1..40),
+    ) {
+        let mut supply = supply(shares_pool_address);
+        let mut requests = vec![request(if shares_pool_address { "80 want=10.0.1.1" } else { "80" }); 4];
+        for (edited, port, is_ready) in edits {
+            let edited = &mut requests[edited];
+            edited.ports = &edited.ports ^ &[("TCP".to_owned(), port)].into();
+            edited.granted = &edited.granted & &edited.ports;
+            supply.nodes.values_mut().for_each(|node| node.is_ready = is_ready);
+            let mut all = BTreeSet::new();
+            for (result, request) in assign(&requests, &supply).into_iter().zip(&mut requests) {
+                let (addresses, mut ports) = result.map(|a| (a.addresses, a.ports)).unwrap_or_default();
+                ports.retain(|_, error| error.is_none());
+                assert!(request.granted.iter().all(|port| ports.contains_key(port)));
+                assert!(ports.keys().all(|port| all.insert(port.clone())));
+                (request.current, request.granted) = (addresses, ports.into_keys().collect());
+            }
+        }
+    }
+}

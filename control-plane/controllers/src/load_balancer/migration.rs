@@ -1,0 +1,81 @@
+//! The annotations and labels of MetalLB and of k3s' ServiceLB: those that take effect, and warnings about the rest. Pure.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+
+use crate::support::Meta;
+
+const METALLB: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
+const K3S_POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
+const K3S_ENABLED: &str = "svccontroller.k3s.cattle.io/enablelb";
+
+fn metallb<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    METALLB
+        .iter()
+        .find_map(|domain| service.annotation(&format!("{domain}/{name}")))
+}
+
+/// Those of the annotation `loadBalancerIPs`, if the pool has them all.
+pub(super) fn requested_addresses(
+    service: &Service,
+    pool: &[RangeInclusive<IpAddr>],
+) -> Vec<String> {
+    let listed = metallb(service, "loadBalancerIPs")
+        .into_iter()
+        .flat_map(|all| all.split(','))
+        .take(2);
+    let in_pool = listed.map(|text| {
+        let address: IpAddr = text.trim().parse().ok()?;
+        pool.iter()
+            .any(|range| range.contains(&address))
+            .then(|| address.to_string())
+    });
+    in_pool.collect::<Option<_>>().unwrap_or_default()
+}
+
+/// Whether k3s would serve only at nodes like this one.
+pub(super) fn is_selected_for_k3s(node: &Node) -> bool {
+    node.labels().contains_key(K3S_ENABLED)
+}
+
+/// A message for each setting that has no effect on a Service.
+pub(super) fn ignored(
+    service: &Service,
+    requests_address: bool,
+    has_selected_nodes: bool,
+) -> Vec<String> {
+    let annotations = [
+        (
+            "loadBalancerIPs",
+            "its addresses are not in --load-balancer-pool",
+        ),
+        (
+            "address-pool",
+            "there is one pool, of which spec.loadBalancerIP picks an address",
+        ),
+        (
+            "allow-shared-ip",
+            "Services share an address if they all request it in spec.loadBalancerIP",
+        ),
+    ];
+    let unused = annotations
+        .iter()
+        .filter(|(name, _)| !requests_address && metallb(service, name).is_some());
+    let unused = unused.map(|(name, why)| format!("MetalLB's annotation {name} is ignored: {why}"));
+    let labels = [
+        (K3S_POOL, service.labels().contains_key(K3S_POOL)),
+        (K3S_ENABLED, has_selected_nodes),
+    ];
+    let labels = labels
+        .iter()
+        .filter(|(_, is_set)| *is_set)
+        .map(|(label, _)| {
+            format!(
+                "The label {label} is ignored: all nodes serve, except those labelled {}",
+                super::inputs::EXCLUDED
+            )
+        });
+    unused.chain(labels).collect()
+}

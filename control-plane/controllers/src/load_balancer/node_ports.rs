@@ -1,0 +1,115 @@
+//! Who else has a port on the nodes: pods by `hostPort`, and Services by `nodePort`.
+
+use std::sync::Arc;
+
+use api_client::{Change, Informer};
+use k8s_openapi::api::core::v1::{Pod, Service};
+
+use super::assign::{Port, Request};
+use super::inputs::port;
+use crate::context::Context;
+use crate::support::Meta;
+
+/// Of both informers: the ports that an object has on nodes.
+const INDEX: &str = "ports of nodes";
+
+pub(super) struct NodePorts {
+    pods: Informer<Pod>,
+    services: Informer<Service>,
+}
+
+impl NodePorts {
+    /// `wake` is called when a port is taken or freed.
+    pub fn start(context: &Context, wake: impl Fn() + Clone + Send + Sync + 'static) -> Self {
+        let (pods, services) = (context.informer::<Pod>(), context.informer::<Service>());
+        pods.add_index(INDEX, host_ports);
+        services.add_index(INDEX, node_ports);
+        pods.on_change(on_change(host_ports, wake.clone()));
+        services.on_change(on_change(node_ports, wake));
+        Self { pods, services }
+    }
+
+    /// The pods with this host port, except the Service's own: ingress controllers often have both.
+    pub fn pods(&self, request: &Request, port: &Port) -> Vec<Arc<Pod>> {
+        let is_selected = |pod: &Pod| {
+            request
+                .selector
+                .iter()
+                .all(|(key, value)| pod.labels().get(key) == Some(value))
+        };
+        let mut pods = self.pods.by_index(INDEX, &key(port));
+        pods.retain(|pod| {
+            pod.namespace() != request.namespace || request.selector.is_empty() || !is_selected(pod)
+        });
+        pods
+    }
+
+    /// Names one from whom the Service would take the port.
+    pub fn user(&self, request: &Request, port: &Port) -> Option<String> {
+        if let Some(pod) = self.pods(request, port).first() {
+            return Some(format!(
+                "pod {}/{} as a hostPort",
+                pod.namespace(),
+                pod.name()
+            ));
+        }
+        let mut services = self.services.by_index(INDEX, &key(port)).into_iter();
+        let other = services
+            .find(|other| other.namespace() != request.namespace || other.name() != request.name)?;
+        Some(format!(
+            "Service {}/{} as a nodePort",
+            other.namespace(),
+            other.name()
+        ))
+    }
+}
+
+fn on_change<K>(ports: fn(&K) -> Vec<String>, wake: impl Fn()) -> impl Fn(&Change<K>) {
+    move |change| {
+        let before = match change {
+            Change::Applied { old: Some(old), .. } => ports(old),
+            _ => Vec::new(),
+        };
+        if before != ports(change.object()) {
+            wake();
+        }
+    }
+}
+
+fn key((protocol, number): &Port) -> String {
+    format!("{number}/{protocol}")
+}
+
+/// None before the pod has a node, and after it has finished.
+fn host_ports(pod: &Pod) -> Vec<String> {
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let spec = pod
+        .spec
+        .iter()
+        .filter(|spec| spec.node_name.is_some() && !matches!(phase, Some("Succeeded" | "Failed")));
+    let containers = spec.flat_map(|spec| {
+        spec.containers
+            .iter()
+            .chain(spec.init_containers.iter().flatten())
+    });
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
+    ports
+        .filter_map(|one| Some(key(&port(one.protocol.as_deref(), one.host_port?))))
+        .collect()
+}
+
+fn node_ports(service: &Service) -> Vec<String> {
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
+    let ports = ports.filter_map(|one| Some(port(one.protocol.as_deref(), one.node_port?)));
+    let health_check = service
+        .spec
+        .iter()
+        .filter_map(|spec| Some(port(None, spec.health_check_node_port?)));
+    ports.chain(health_check).map(|port| key(&port)).collect()
+}
