@@ -10,7 +10,7 @@ fetch() {
         -o "Dir::Cache::archives=$bundle/packages" -o Debug::NoLocking=1 "$@" >/dev/null
 }
 fetch update
-fetch satisfy --download-only --no-install-recommends "$depends, busybox-static"
+fetch satisfy --download-only --no-install-recommends "$depends, busybox-static, wireguard-tools"
 
 dpkg-deb --extract "$bundle"/packages/busybox-static_* "$work/busybox"
 rm -r "$bundle"/packages/{partial,busybox-static_*}

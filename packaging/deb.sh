@@ -23,6 +23,7 @@ cat NOTICE LICENSE >"$work/deb/usr/share/doc/xebec/copyright"
 install -D -t "$work/deb/DEBIAN" packaging/deb/*
 deb "$work/deb" xebec "$OUT" <<FIELDS
 Depends: $depends
+Recommends: wireguard-tools
 Suggests: openssh-client, xfsprogs, nfs-common
 Description: $summary
 $(sed 's/^/ /' <<<"$description")
