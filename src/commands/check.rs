@@ -4,6 +4,7 @@
 
 mod firewall;
 mod master;
+mod network;
 mod ports;
 mod token;
 
@@ -33,6 +34,7 @@ const CHECKS: [(&str, Check); 7] = [
 /// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
 pub async fn report(role: &Role, all: bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(role))).into();
+    found.push(("network", network::check(role).await));
     if let Some(url) = role.master() {
         let master = master::check(url, role.has_begun()).await;
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);

@@ -1,10 +1,28 @@
 //! What the network needs from the node agent that runs it.
 
 use std::error::Error;
+use std::net::IpAddr;
 
 use async_trait::async_trait;
+use k8s_openapi::api::core::v1::ObjectReference;
+use serde::{Deserialize, Serialize};
 
-use crate::proxy::HostPort;
+use crate::services::{Protocol, ServiceInfo};
+
+/// A port of the node that leads to a pod (`hostPort`).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostPort {
+    /// The node's address, or `None` for all of them.
+    pub host_ip: Option<IpAddr>,
+    /// The port on the node.
+    pub host_port: u16,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The pod's address.
+    pub pod_ip: IpAddr,
+    /// The port in the pod.
+    pub container_port: u16,
+}
 
 /// The agent's container runtime, host ports and Events.
 #[async_trait]
@@ -15,11 +33,27 @@ pub trait NodeAgent: Send + Sync {
     /// Adds these to the host ports that the proxy is given. They redirect DNS queries if another program has port 53.
     fn set_dns_redirects(&self, redirects: Vec<HostPort>);
 
-    /// Records a warning Event about a Service, given by namespace and name.
-    fn record_service_warning(
-        &self,
-        service: &(String, String),
-        reason: &'static str,
-        message: String,
-    );
+    /// Returns once a pod with `hostNetwork` has declared this port.
+    async fn host_network_port_declared(&self, port: u16);
+
+    /// Records a warning Event.
+    fn record_warning(&self, about: ObjectReference, reason: &'static str, message: String);
+}
+
+/// Names an object of the core group in an Event. `kubectl describe` finds Events by the uid.
+pub(crate) fn reference(kind: &str, namespace: &str, name: &str, uid: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some(kind.to_owned()),
+        namespace: Some(namespace.to_owned()),
+        name: Some(name.to_owned()),
+        uid: Some(uid.to_owned()),
+        ..ObjectReference::default()
+    }
+}
+
+impl ServiceInfo {
+    pub(crate) fn reference(&self) -> ObjectReference {
+        reference("Service", &self.namespace, &self.name, &self.uid)
+    }
 }

@@ -3,10 +3,12 @@
 //! | Module | Does |
 //! |---|---|
 //! | `pool` | the addresses of LoadBalancer Services: the agent itself responds for them, and no interface has them |
+//! | `candidates` | which of them this node may hold, and how well it would serve each |
 //! | `election` | which node holds which of them |
 //! | `virtual_ip` | an address that a program listens on: on the interface, with a lifetime that is renewed |
 //! | `links`, `packets`, `socket` | where an address belongs, what is sent, and how |
 
+mod candidates;
 mod election;
 mod links;
 mod packets;
@@ -33,6 +35,9 @@ pub enum AnnounceError {
     /// The address is not free.
     #[error("{0} is this machine's own address on {1}")]
     Assigned(IpAddr, String),
+    /// Somebody else responds to ARP or NDP for it.
+    #[error("{0} is in use by the host with the MAC address {mac}", mac = packets::mac_text(.1))]
+    InUse(IpAddr, [u8; 6]),
     /// The network's or the broadcast address.
     #[error("{0} is reserved in the subnet {1}")]
     Reserved(IpAddr, ipnet::IpNet),

@@ -3,10 +3,23 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use cluster_settings::NetworkBackend;
 use ipnet::IpNet;
 
 use crate::family::IpFamily;
-use crate::proxy::ProxyMode;
+
+/// The name of the bridge that pods hang on.
+pub(crate) const BRIDGE: &str = "xebec0";
+
+/// How Service rules reach the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ProxyMode {
+    /// One `nft` transaction.
+    #[default]
+    Nftables,
+    /// One `iptables-restore`.
+    Iptables,
+}
 
 /// How packets reach the pods of other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -24,8 +37,20 @@ pub enum Backend {
     None,
 }
 
+impl From<NetworkBackend> for Backend {
+    fn from(backend: NetworkBackend) -> Backend {
+        match backend {
+            NetworkBackend::Auto => Backend::Auto,
+            NetworkBackend::Routes => Backend::Routes,
+            NetworkBackend::Vxlan => Backend::Vxlan,
+            NetworkBackend::WireGuard => Backend::WireGuard,
+            NetworkBackend::None => Backend::None,
+        }
+    }
+}
+
 /// The flags and cluster settings that concern the network. Lists of addresses have at most one of each family, the primary first.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Config {
     /// The name of this node.
     pub node_name: String,

@@ -19,6 +19,7 @@ mod resolv_conf;
 mod resolver;
 mod response;
 mod server;
+mod slots;
 mod socket;
 mod supervisor;
 

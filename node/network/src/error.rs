@@ -45,6 +45,35 @@ pub enum NetworkError {
         /// Its InternalIP.
         address: IpAddr,
     },
+    /// Another node has no address but those of this one.
+    #[error("the node {node} has the same address as this one, {address}")]
+    DuplicateAddress {
+        /// Its name.
+        node: String,
+        /// The InternalIP of both.
+        address: IpAddr,
+    },
+    /// Two nodes give their pods the same addresses.
+    #[error("the podCIDR {pod_cidr} of the node {node} overlaps that of this one")]
+    OverlappingPodCidr {
+        /// Its name.
+        node: String,
+        /// Its range.
+        pod_cidr: IpNet,
+    },
+    /// The machine uses addresses of pods or Services for something else.
+    #[error("the address {network} of the device {device} is inside the cluster's range {range}")]
+    OverlappingNetwork {
+        /// The device's name.
+        device: String,
+        /// Its address, with the length of its subnet.
+        network: IpNet,
+        /// The cluster CIDR or the service CIDR.
+        range: IpNet,
+    },
+    /// Another program's device or socket has the port of a tunnel.
+    #[error("the UDP port of the device {0} is in use")]
+    TunnelPortInUse(&'static str),
     /// Only a tunnel would lead to a node.
     #[error("the node {0} is behind a router, where --network-backend=routes does not lead")]
     NotOnLink(String),

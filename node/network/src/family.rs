@@ -34,6 +34,13 @@ impl IpFamily {
         cidrs.find(|cidr| IpFamily::of(cidr.addr()) == self)
     }
 
+    pub(crate) fn loopback(self) -> IpAddr {
+        match self {
+            IpFamily::V4 => std::net::Ipv4Addr::LOCALHOST.into(),
+            IpFamily::V6 => std::net::Ipv6Addr::LOCALHOST.into(),
+        }
+    }
+
     /// The family of a table, and the prefix of `saddr` and `daddr`.
     pub(crate) fn nft(self) -> &'static str {
         match self {

@@ -10,6 +10,7 @@
 //! | `policy` | NetworkPolicies as nftables rules |
 //! | `dns` | the cluster DNS, in a process of its own |
 //! | `services`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
+//! | `preflight` | tries the rules of all parts for `xebec check` |
 //! | `kernel` | netlink, conntrack, `iptables`, and `nft` with rulesets as data and their differences |
 //!
 //! A part computes a plan by a pure function and applies it through `kernel`. A new part is a module and a line in [`start`]. The crate
@@ -27,6 +28,7 @@ mod kernel;
 mod local_node;
 mod pod_network;
 mod policy;
+mod preflight;
 mod proxy;
 mod report;
 mod routes;
@@ -44,11 +46,13 @@ pub use dns::{
 };
 pub use error::NetworkError;
 pub use family::IpFamily;
+pub use kernel::iptables::iptables_drops_input;
 pub use kernel::modules::missing_modules;
 pub use kernel::netns::{DIRECTORY as NETNS_DIR, prepare as prepare_netns_dir};
 pub use local_node::LocalNode;
 pub use pod_network::{CNI_RESULTS, cni_conf_dir};
 pub use policy::{Denied, NotEnforced, PolicyGate};
+pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};
 pub use runtime::{Network, cleanup, start};
 pub use services::{Protocol, ServiceCache, ServiceInfo, SliceInfo};

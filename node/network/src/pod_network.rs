@@ -20,7 +20,9 @@ mod sysctls;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+pub(crate) use crate::config::BRIDGE;
 pub(crate) use cleanup::remove;
+pub(crate) use firewall::add_iptables_hint;
 use ipnet::IpNet;
 #[cfg(any(test, feature = "testbed"))]
 pub use reconcile::configure;
@@ -28,9 +30,6 @@ pub(crate) use reconcile::{run, run_without_bridge};
 
 /// Where the runtime's CNI library records the devices of each sandbox.
 pub const CNI_RESULTS: &str = "/var/lib/cni/results";
-
-/// The name of the bridge that pods hang on.
-pub(crate) const BRIDGE: &str = "xebec0";
 
 /// The network as the node and the cluster define it.
 #[derive(Debug, Clone)]
@@ -51,7 +50,26 @@ pub struct NetworkConfig {
     pub cni_results: PathBuf,
 }
 
+impl NetworkConfig {
+    pub(crate) fn new(config: &crate::Config, pod_cidrs: Vec<IpNet>) -> NetworkConfig {
+        NetworkConfig {
+            agent_dir: config.agent_dir.clone(),
+            pod_cidrs,
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            service_cidrs: config.service_cidrs.clone(),
+            cluster_dns: config.cluster_dns.clone(),
+            dns: config.dns,
+            cni_results: CNI_RESULTS.into(),
+        }
+    }
+}
+
 /// The directory of CNI configuration files, below `DATA_DIR/agent`.
 pub fn cni_conf_dir(agent_dir: &Path) -> PathBuf {
     agent_dir.join("etc/cni/net.d")
+}
+
+/// Loads the rules of a pod network in the caller's network namespace.
+pub(crate) async fn trial(config: &NetworkConfig) -> Result<(), crate::NetworkError> {
+    rules::apply(&plan::Plan::new(config)?).await
 }

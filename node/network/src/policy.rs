@@ -10,12 +10,14 @@
 //! | `sets` | the addresses that its selectors and named ports stand for |
 //! | `binding` | the table `bridge xebec-policy`: a pod sends only as itself, and only through the routing layer |
 //! | `plan` | both tables, changed in place |
+//! | `closed` | Events for pods whose namespace exceeds the limits |
 //! | `gate` | what the agent sees: pods wait here for their rules |
 //! | `enforce` | the loop that keeps the kernel equal to all this |
 //!
 //! It must not know Services: its rules see packets after their destination was translated.
 
 mod binding;
+mod closed;
 mod cluster;
 mod enforce;
 mod gate;
@@ -28,6 +30,7 @@ mod sandboxes;
 mod sets;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod watch;
 
 use std::net::IpAddr;
@@ -35,7 +38,8 @@ use std::path::PathBuf;
 
 pub(crate) use enforce::{Enforcer, remove_rules};
 pub use gate::{Denied, NotEnforced, PolicyGate};
-pub(crate) use watch::watch;
+pub(crate) use trial::trial;
+pub(crate) use watch::{Event, watch};
 
 use crate::config::Config;
 use crate::family::IpFamily;
@@ -51,6 +55,7 @@ const BRIDGE_TABLE: &str = "bridge xebec-policy";
 pub(crate) struct PolicyConfig {
     node_name: String,
     families: Vec<IpFamily>,
+    cluster_cidrs: Vec<ipnet::IpNet>,
     /// The addresses of the built-in cluster DNS.
     cluster_dns: Vec<IpAddr>,
     /// Where the runtime records sandboxes; none if pods are not on our bridge.
@@ -63,6 +68,7 @@ impl From<&Config> for PolicyConfig {
         PolicyConfig {
             node_name: config.node_name.clone(),
             families: config.families(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
             cluster_dns: dns.filter(|_| config.dns).collect(),
             cni_results: config.pod_network.then(|| CNI_RESULTS.into()),
         }

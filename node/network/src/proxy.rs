@@ -6,7 +6,9 @@
 //!
 //! Upstream: `pkg/proxy`.
 
+mod addresses;
 mod apply;
+mod budget;
 mod endpoints;
 mod firewall;
 mod health;
@@ -18,6 +20,7 @@ mod nftables;
 mod plan;
 mod service_health;
 mod startup;
+mod trial;
 mod udp;
 
 use std::net::IpAddr;
@@ -25,30 +28,23 @@ use std::sync::Arc;
 
 use ::health::Check;
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+
 use tokio::sync::watch;
 
+pub use crate::agent::HostPort;
 use crate::agent::NodeAgent;
 use crate::config::Config;
+pub use crate::config::ProxyMode;
 use crate::family::IpFamily;
 use crate::kernel::nft;
 use crate::local_node::LocalNode;
-use crate::services::{Protocol, ServiceCache};
+use crate::services::ServiceCache;
 pub(crate) use apply::run;
 pub(crate) use firewall::remove_rules;
 pub(crate) use health::{Health, router as health_router};
 pub(crate) use metrics::router as metrics_router;
 pub(crate) use startup::Saved;
-
-/// How Service rules reach the kernel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ProxyMode {
-    /// One `nft` transaction.
-    #[default]
-    Nftables,
-    /// One `iptables-restore`.
-    Iptables,
-}
+pub(crate) use trial::trial;
 
 /// What the proxy must know of this node and the cluster, for one address family.
 #[derive(Debug, Clone)]
@@ -119,21 +115,6 @@ impl ProxyConfig {
             cluster_dns: dns.parse().ok(),
         }
     }
-}
-
-/// A port of the node that leads to a pod (`hostPort`).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct HostPort {
-    /// The node's address, or `None` for all of them.
-    pub host_ip: Option<IpAddr>,
-    /// The port on the node.
-    pub host_port: u16,
-    /// The transport protocol.
-    pub protocol: Protocol,
-    /// The pod's address.
-    pub pod_ip: IpAddr,
-    /// The port in the pod.
-    pub container_port: u16,
 }
 
 /// What the proxy watches, and where it reports.

@@ -28,15 +28,21 @@ pub(crate) async fn report(
             round.await
         }
     };
-    match outcome.as_ref().map_err(|error| (error, fix(error))) {
-        Ok(()) => check.pass(),
-        Err((error, Some(fix))) => check.fail_with_fix(error, fix),
-        Err((error, None)) => check.fail(error),
-    }
+    record(check, outcome.as_ref().err());
     outcome.is_ok()
 }
 
-fn fix(error: &NetworkError) -> Option<String> {
+/// Passes the check if there is no error.
+pub(crate) fn record(check: &Check, error: Option<&NetworkError>) {
+    match error.map(|error| (error, fix(error))) {
+        None => check.pass(),
+        Some((error, Some(fix))) => check.fail_with_fix(error, fix),
+        Some((error, None)) => check.fail(error),
+    }
+}
+
+/// What an operator can do about an error, where that follows from it.
+pub(crate) fn fix(error: &NetworkError) -> Option<String> {
     Some(match error {
         NetworkError::NotInstalled { package, .. } => format!("install the package {package}"),
         NetworkError::LinkDown(device) => format!("run `ip link set {device} up`"),
@@ -46,11 +52,15 @@ fn fix(error: &NetworkError) -> Option<String> {
         NetworkError::NoModule(module) => format!(
             "run `modprobe {module}`, install a kernel that has it, or choose another --network-backend"
         ),
-        NetworkError::NoInterface(_) => {
+        NetworkError::DuplicateAddress { .. } => "give each node an address of its own with --node-ip or --network-interface".to_owned(),
+NetworkError::OverlappingPodCidr { .. } => "delete one of the two Nodes, and let it join again".to_owned(),
+NetworkError::OverlappingNetwork { device, .. } => format!("run `ip link del {device}` if a former CNI provider has left it; otherwise renumber that network, or create the cluster with another --cluster-cidr or --service-cidr"),
+NetworkError::TunnelPortInUse(_) => "remove the device or stop the program that has the port; `ip -d link` and `ss -lunp` show them".to_owned(),
+NetworkError::NoInterface(_) => {
             "correct --network-interface; `ip address` lists the devices".to_owned()
         }
         NetworkError::NoRoute { .. } => {
-            "restore the machine's own address and routes, as a restart of its network service does"
+            "restore this machine's own address and routes, as a restart of its network service does, or correct that node's --node-ip"
                 .to_owned()
         }
         NetworkError::File { source, .. } if source.kind() == std::io::ErrorKind::StorageFull => {

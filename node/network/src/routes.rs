@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `nodes` | reads what the network needs from Node objects |
 //! | `plan` | the paths that may lead to each node, and the routes for those chosen; pure |
+//! | `conflicts` | addresses that are used twice; pure |
+//! | `rules` | clamps the MSS, and keeps pods from sending into the tunnel; pure |
 //! | `survey` | which path works, and with which MTU; pure |
 //! | `probe` | the packets that tell |
 //! | `kernel`, `vxlan`, `wireguard`, `device` | read the kernel and change what differs |
@@ -11,12 +13,14 @@
 //!
 //! It must not know pods or Services.
 
+mod conflicts;
 mod device;
 mod kernel;
 mod nodes;
 mod plan;
 mod probe;
 mod publish;
+mod rules;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -30,18 +34,18 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+pub(crate) use self::conflicts::overlapping_network;
 use self::kernel::Reconciler;
-pub(crate) use self::kernel::remove;
-pub(crate) use self::nodes::{Nodes, watch_nodes};
+pub(crate) use self::kernel::{remove, trial};
+pub(crate) use self::nodes::{NodeAliases, Nodes, aliases, watch_nodes};
 pub(crate) use self::plan::pod_mtu;
 use self::plan::{Source, State};
-pub(crate) use self::probe::PORT as PROBE_PORT;
-pub(crate) use self::publish::{Published, publish};
+pub(crate) use self::publish::{Balancing, Published, publish};
 use crate::checkpoint::Checkpoint;
 use crate::config::{Backend, Config};
 use crate::error::NetworkError;
 use crate::kernel::notifications::LinkWatch;
-use crate::report::{POLL_PERIOD, report};
+use crate::report::{POLL_PERIOD, record, report};
 
 /// The part of the configuration that routes depend on.
 #[derive(Debug, Clone, Default)]
@@ -49,8 +53,15 @@ pub(crate) struct RoutesConfig {
     pub(crate) node_name: String,
     pub(crate) agent_dir: PathBuf,
     pub(crate) cluster_cidrs: Vec<IpNet>,
+    pub(crate) service_cidrs: Vec<IpNet>,
     pub(crate) backend: Backend,
     pub(crate) interface: Option<String>,
+}
+
+impl RoutesConfig {
+    fn may_use_vxlan(&self) -> bool {
+        matches!(self.backend, Backend::Auto | Backend::Vxlan)
+    }
 }
 
 impl From<&Config> for RoutesConfig {
@@ -59,6 +70,7 @@ impl From<&Config> for RoutesConfig {
             node_name: config.node_name.clone(),
             agent_dir: config.agent_dir.clone(),
             cluster_cidrs: config.cluster_cidrs.clone(),
+            service_cidrs: config.service_cidrs.clone(),
             backend: config.backend,
             interface: config.interface.clone(),
         }
@@ -69,7 +81,7 @@ impl From<&Config> for RoutesConfig {
 pub(crate) struct Outputs {
     /// This node's own failures.
     pub(crate) check: Check,
-    /// A node that alone has no route.
+    /// What concerns some other nodes. It does not decide readiness.
     pub(crate) peers: Check,
     /// What this node's object should say.
     pub(crate) published: watch::Sender<Option<Published>>,
@@ -97,12 +109,21 @@ pub(crate) async fn run(
             };
             let paths: plan::Findings = found.borrow_and_update().clone();
             let done = report(&outputs.check, reconciler.round(&nodes, source, &paths)).await;
-            let plan = &mut reconciler.plan;
-            outputs
-                .peers
-                .record(&plan.unreachable.take().map_or(Ok(()), Err));
+            let plan = &reconciler.plan;
+            record(&outputs.peers, plan.unreachable.as_ref());
+            let is_retried = !done || plan.unreachable.is_some();
             let mut published = reconciler.published.clone();
-            published.broken = publish::broken_paths(&plan.peers, &paths);
+            published.broken = publish::degradation(plan, &paths);
+            let is_silent = |peer: &&plan::Peer| {
+                let state = paths.get(&peer.name).map(|finding| finding.state);
+                peer.candidates.is_empty() || matches!(state, Some(State::Silent | State::Broken))
+            };
+            published.silent_nodes = plan
+                .peers
+                .iter()
+                .filter(is_silent)
+                .map(|peer| peer.name.clone())
+                .collect();
             let is_known = |peer: &plan::Peer| {
                 let state = paths.get(&peer.name).map(|finding| finding.state);
                 matches!(state, Some(State::Working | State::Broken))
@@ -123,7 +144,7 @@ pub(crate) async fn run(
                 Ok(()) = found.changed() => {}
                 () = links.changed() => {}
                 () = reconciler.guard.changed(), if done => {}
-                () = sleep(POLL_PERIOD), if !done => {}
+                () = sleep(POLL_PERIOD), if is_retried => {}
                 () = sleep(wireguard::ENDPOINT_TIMEOUT), if reconciler.awaits_handshake => {}
             }
         }

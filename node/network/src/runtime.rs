@@ -25,7 +25,7 @@ use crate::pod_network::{self, NetworkConfig};
 use crate::policy::PolicyGate;
 use crate::proxy::{self, Health, HostPort, Saved};
 use crate::report::POLL_PERIOD;
-use crate::routes::{Nodes, Published};
+use crate::routes::{Balancing, Nodes, Published};
 use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
@@ -70,6 +70,7 @@ struct Shared {
     nodes: watch::Sender<Option<Nodes>>,
     /// What this node's object should say of its network.
     published: watch::Sender<Option<Published>>,
+    balancing: watch::Sender<Balancing>,
     saved_nodes: Checkpoint,
     saved_services: Checkpoint,
     proxy_health: Health,
@@ -83,6 +84,10 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
         network,
         nodes: watch::Sender::new(None),
         published: watch::Sender::new(None),
+        balancing: watch::Sender::new(Balancing {
+            at_all_addresses: config.service_proxy && config.load_balancer,
+            ..Balancing::default()
+        }),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
         saved_services: Checkpoint::new(&config.agent_dir, "services.json"),
         proxy_health: Health::new(),
@@ -180,18 +185,13 @@ impl Shared {
 
     async fn run_pod_network(&self, node: &LocalNode) -> TaskResult {
         let (config, check) = (&self.network.config, self.check("pod-network", KERNEL_FIX));
+        if !(config.pod_network && config.service_proxy && config.network_policy) {
+            pod_network::add_iptables_hint(&config.families()).await;
+        }
         if !config.pod_network || node.pod_cidrs.is_empty() {
             return Ok(pod_network::run_without_bridge(config, &check).await?);
         }
-        let network = NetworkConfig {
-            agent_dir: config.agent_dir.clone(),
-            pod_cidrs: node.pod_cidrs.clone(),
-            cluster_cidrs: config.cluster_cidrs.clone(),
-            service_cidrs: config.service_cidrs.clone(),
-            cluster_dns: config.cluster_dns.clone(),
-            dns: config.dns,
-            cni_results: pod_network::CNI_RESULTS.into(),
-        };
+        let network = NetworkConfig::new(config, node.pod_cidrs.clone());
         Ok(pod_network::run(
             &network,
             &|observed| crate::routes::pod_mtu(config, observed),

@@ -45,7 +45,16 @@ impl NodeAgent for NoAgent {
         Ok(())
     }
     fn set_dns_redirects(&self, _: Vec<HostPort>) {}
-    fn record_service_warning(&self, _: &(String, String), _: &'static str, _: String) {}
+    async fn host_network_port_declared(&self, _: u16) {
+        std::future::pending().await
+    }
+    fn record_warning(
+        &self,
+        _: k8s_openapi::api::core::v1::ObjectReference,
+        _: &'static str,
+        _: String,
+    ) {
+    }
 }
 
 /// Runs the nftables proxy of the node `a` in the caller's network namespace.

@@ -1,16 +1,14 @@
 //! Firewalls of the host that would drop the cluster's packets. In nftables a packet must pass every table, so ours cannot overrule them.
 
+use cluster_settings::ports::PROBES as PROBE_PORT;
 use cluster_settings::{ClusterSettings, NetworkBackend};
 use node::PreflightFailure;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli::install::Role;
 use crate::machine::output;
 
 const BRIDGE: &str = "xebec0";
-const VXLAN_PORT: u16 = 8472;
-const PROBE_PORT: u16 = 8473;
-const WIREGUARD_PORT: u16 = 51820;
 
 pub fn check(role: &Role) -> Vec<PreflightFailure> {
     let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
@@ -26,7 +24,7 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
         .map_or(NetworkBackend::Auto, |s| s.backend);
     let has_bridge = role.node().is_some() && backend != NetworkBackend::None;
     if has_bridge {
-        let udp = tunnel_port(backend).into_iter().chain([PROBE_PORT]);
+        let udp = backend.tunnel_port().into_iter().chain([PROBE_PORT]);
         ports.extend(udp.map(|port| (port, "udp")));
     }
     let primary = if role.address_search().is_ipv6 {
@@ -49,11 +47,15 @@ pub fn check(role: &Role) -> Vec<PreflightFailure> {
         };
         check_chain(chain, &rules, ports, has_bridge)
     };
-    chains.filter_map(check).collect()
+    let mut found: Vec<_> = chains.filter_map(check).collect();
+    let hidden =
+        check_iptables(primary, &ports).filter(|new| found.iter().all(|old| old.what != new.what));
+    found.extend(hidden);
+    found
 }
 
 /// A node knows none before it has joined.
-fn known_settings(role: &Role) -> Option<ClusterSettings> {
+pub(super) fn known_settings(role: &Role) -> Option<ClusterSettings> {
     match role {
         Role::Server(args) => args.expected_settings().ok(),
         Role::Agent(args) => node::saved_settings(&args.data_dir.join("agent")),
@@ -61,12 +63,13 @@ fn known_settings(role: &Role) -> Option<ClusterSettings> {
     }
 }
 
-fn tunnel_port(backend: NetworkBackend) -> Option<u16> {
-    match backend {
-        NetworkBackend::Auto | NetworkBackend::Vxlan => Some(VXLAN_PORT),
-        NetworkBackend::WireGuard => Some(WIREGUARD_PORT),
-        NetworkBackend::Routes | NetworkBackend::None => None,
-    }
+/// What `nft` does not show: legacy iptables, and the target REJECT of either kind.
+fn check_iptables(family: &str, ports: &[(u16, &str)]) -> Option<PreflightFailure> {
+    let saved = output(&format!("{family}tables-save"), &["-t", "filter"]).unwrap_or_default();
+    let policy = node_network::iptables_drops_input(&saved).then_some("drop");
+    let chain = json!({"family": family, "table": "filter", "name": "INPUT", "hook": "input", "policy": policy});
+    let rules = json!({"family": family, "table": "filter", "chain": "INPUT", "expr": saved.replace('\n', " ")});
+    check_chain(&chain, &[&rules], ports, false)
 }
 
 /// A chain that drops by default must have rules that name our bridge and ports. Rules by address or range are not understood, so
@@ -151,7 +154,6 @@ fn drops_all(rule: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use health::Check;
 use node::VirtualIp;
+use node_network::AnnounceError;
 use pki::Pki;
 use raft_store::Store;
 use tokio::task::JoinHandle;
@@ -108,7 +109,7 @@ pub(super) fn start(
 impl Holder {
     async fn run(self: Arc<Self>, mut settings: settings::Current) -> Result<()> {
         let (mut leadership, mut has_handed_over) = (self.store.leadership(), false);
-        let (mut certified, mut address) = (None, None);
+        let (mut certified, mut address, mut has_followed) = (None, None, false);
         while !self.stop.is_cancelled() {
             let vip = settings.borrow_and_update().api_vip;
             let now = *leadership.borrow_and_update();
@@ -117,23 +118,35 @@ impl Holder {
             if vip != certified {
                 release(&mut address).await;
                 self.pki.set_api_vip(vip)?;
-                certified = vip;
+                (certified, has_followed) = (vip, false);
             }
+            has_followed |= !now.is_leader && now.leader.is_some();
             let outcome = match vip {
-                Some(vip) => self.step(vip, leads, &mut address).await,
+                Some(vip) => self.step(vip, leads, has_followed, &mut address).await,
                 None => Ok(()),
             };
-            if !leads || outcome.is_err() {
+            // An address that another host has is no better with another master.
+            let is_unable = outcome.as_ref().is_err_and(|error| {
+                !matches!(error.downcast_ref(), Some(AnnounceError::InUse(..)))
+            });
+            if !leads || is_unable {
                 release(&mut address).await;
             }
             // Only once: if no master can hold it, leadership must not go round for ever.
-            has_handed_over &= outcome.is_err();
-            if leads && outcome.is_err() && !has_handed_over {
+            has_handed_over &= is_unable;
+            if leads && is_unable && !has_handed_over {
                 has_handed_over = true;
                 self.store.hand_over().await;
             }
-            self.check
-                .record(&outcome.map_err(|error| format!("{error:#}")));
+            match outcome {
+                Err(error) if !is_unable => self.check.fail_with_fix(
+                    error,
+                    "remove the address from that host, or choose another --api-vip",
+                ),
+                outcome => self
+                    .check
+                    .record(&outcome.map_err(|error| format!("{error:#}"))),
+            }
             let pause = VirtualIp::RENEW_INTERVAL * if leads { 1 } else { 10 };
             tokio::select! {
                 () = tokio::time::sleep(pause), if vip.is_some() => {}
@@ -147,14 +160,26 @@ impl Holder {
     }
 
     /// The leader takes or renews the address; the others only check that they could.
-    async fn step(&self, vip: IpAddr, leads: bool, address: &mut Option<VirtualIp>) -> Result<()> {
+    async fn step(
+        &self,
+        vip: IpAddr,
+        leads: bool,
+        has_followed: bool,
+        address: &mut Option<VirtualIp>,
+    ) -> Result<()> {
         self.master.check_flags(vip)?;
         if !leads {
             return self.master.check_link(vip);
         }
         let address = match address {
             Some(address) => address,
-            None => address.insert(VirtualIp::open(vip, self.master.interface.clone())?),
+            None => {
+                let mut new = VirtualIp::open(vip, self.master.interface.clone())?;
+                if has_followed {
+                    new.expect_handover();
+                }
+                address.insert(new)
+            }
         };
         Ok(address.hold().await?)
     }

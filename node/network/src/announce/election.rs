@@ -1,32 +1,88 @@
-//! Which node holds which address of a link: like VRRP without preemption, with one advertisement for all addresses of a node. Pure.
+//! Which node holds which address of a link: like VRRP, with one advertisement for all addresses of a node. Pure.
 //!
 //! Only holders speak. A candidate takes an address that nobody has claimed for a timeout plus a delay that is the shorter the higher
-//! its priority for that address is. Of two holders the one with the lower priority yields.
+//! its priority for that address is. It first probes whether another host has the address (RFC 5227). Of two holders the one
+//! with the higher penalty yields, or else that with the lower priority. Only a lasting difference of penalties moves a held address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::announcement_interval;
+use super::candidates::{Fitness, WITHOUT_MASTERS};
 use super::packets::{Claim, as_ipv6};
 
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
 /// Three advertisements are missing.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay of the lowest priority.
-const MAX_DELAY: Duration = Duration::from_millis(400);
+const MAX_DELAY: Duration = Duration::from_millis(300);
+
+/// How long the reply to a probe is awaited.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The time until an address that another host has is probed again.
+const CONFLICT_RETRY: Duration = Duration::from_secs(2);
+/// A holder defends its address once in this time, and gives it up at a second conflict (RFC 5227, 2.4 b).
+const DEFEND_INTERVAL: Duration = Duration::from_secs(12);
+/// How long a holder must have served worse before this node takes its address. Nodes notice within this time of each other that all
+/// masters are gone, or back; and the holder's connections can end.
+const PREEMPT_DELAY: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy)]
 enum State {
     Backup {
+        probe_at: Instant,
+        better_since: Option<Instant>,
+    },
+    Probing {
         take_at: Instant,
     },
     Holder {
         since: Instant,
         announce_at: Instant,
+        defended: Instant,
     },
+}
+
+impl State {
+    fn holder(now: Instant) -> State {
+        State::Holder {
+            since: now,
+            announce_at: now,
+            defended: now,
+        }
+    }
+}
+
+/// This node's candidacy for one address.
+#[derive(Debug)]
+struct Candidacy {
+    state: State,
+    fitness: Fitness,
+    priority: u64,
+}
+
+impl Candidacy {
+    /// Takes the address some time after `free_at`, unless another node does. Those that serve it well come first.
+    fn wait(&mut self, free_at: Instant, better_since: Option<Instant>) {
+        let rank = 1.0 - self.priority as f64 / u64::MAX as f64;
+        let rank = rank + f64::from(self.fitness != Fitness::default());
+        self.state = State::Backup {
+            probe_at: free_at + MAX_DELAY.mul_f64(rank),
+            better_since,
+        };
+    }
+
+    /// A node without masters takes no address that has a holder.
+    fn may_preempt(&self, penalty: u8) -> bool {
+        self.fitness.penalty < penalty.min(WITHOUT_MASTERS) && !self.fitness.is_draining
+    }
+
+    fn is_held(&self) -> bool {
+        matches!(self.state, State::Holder { .. })
+    }
 }
 
 /// What a step has decided.
@@ -35,13 +91,14 @@ pub(super) struct Outgoing {
     pub(super) claims: Vec<Claim>,
     /// By ARP or NDP.
     pub(super) announce: Vec<IpAddr>,
+    pub(super) probe: Vec<IpAddr>,
 }
 
 /// One node's part in the election on one link.
 #[derive(Debug)]
 pub(super) struct Election {
     node: u64,
-    addresses: BTreeMap<IpAddr, State>,
+    addresses: BTreeMap<IpAddr, Candidacy>,
     released: Vec<IpAddr>,
     advertise_at: Instant,
     last_step: Instant,
@@ -59,91 +116,139 @@ impl Election {
     }
 
     /// Sets the addresses that this node may hold.
-    pub(super) fn set_candidates(&mut self, wanted: &BTreeSet<IpAddr>, now: Instant) {
-        let released: Vec<IpAddr> = self.held().filter(|a| !wanted.contains(a)).collect();
+    pub(super) fn set_candidates(&mut self, wanted: &BTreeMap<IpAddr, Fitness>, now: Instant) {
+        let released: Vec<IpAddr> = self.held().filter(|a| !wanted.contains_key(a)).collect();
         self.released.extend(released);
-        self.addresses.retain(|address, _| wanted.contains(address));
-        for address in wanted {
-            let backup = backup(self.node, *address, now + TIMEOUT);
-            self.addresses.entry(*address).or_insert(backup);
+        self.addresses
+            .retain(|address, _| wanted.contains_key(address));
+        for (&address, &fitness) in wanted {
+            let own = self.addresses.entry(address).or_insert_with(|| {
+                let mut new = Candidacy {
+                    state: State::Probing { take_at: now },
+                    fitness,
+                    priority: priority(self.node, address),
+                };
+                new.wait(now + TIMEOUT, None);
+                new
+            });
+            own.fitness = fitness;
         }
     }
 
     /// Takes in another node's advertisement.
     pub(super) fn receive(&mut self, sender: u64, claims: &[Claim], now: Instant) {
-        for Claim { address, holds } in claims.iter().copied() {
-            let is_stronger = priority(self.node, address) >= priority(sender, address);
-            match self.addresses.get_mut(&address) {
-                None => {}
-                // Neighbours may have believed the other one.
-                Some(State::Holder { since, announce_at }) if is_stronger || !holds => {
-                    (*since, *announce_at, self.advertise_at) = (now, now, now);
-                }
-                Some(state) if holds => *state = backup(self.node, address, now + TIMEOUT),
-                Some(state) => *state = backup(self.node, address, now),
+        let was_frozen = self.is_stale(now);
+        for Claim { address, penalty } in claims.iter().copied() {
+            let Some(own) = self.addresses.get_mut(&address) else {
+                continue;
+            };
+            // What was taken while this node did not run stays with its new holder.
+            let wins = |theirs| {
+                !was_frozen
+                    && (theirs, own.priority) >= (own.fitness.penalty, priority(sender, address))
+            };
+            let better_since = match own.state {
+                State::Backup { better_since, .. } => better_since.unwrap_or(now),
+                _ => now,
+            };
+            let is_better = penalty.is_some_and(|theirs| own.may_preempt(theirs));
+            // A holder announces again, since neighbours may have believed the other one.
+            if own.is_held() && penalty.is_none_or(wins)
+                || is_better && now - better_since >= PREEMPT_DELAY
+            {
+                (own.state, self.advertise_at) = (State::holder(now), now);
+            } else if penalty.is_some() {
+                own.wait(now + TIMEOUT, is_better.then_some(better_since));
+            } else {
+                own.wait(now, None);
             }
         }
     }
 
-    /// Does what is due.
+    /// A host that takes no part in the election says that it has the address. Says whether that concerns this node.
+    pub(super) fn conflict(&mut self, address: IpAddr, now: Instant) -> bool {
+        let Some(own) = self.addresses.get_mut(&address) else {
+            return false;
+        };
+        match &mut own.state {
+            State::Backup { .. } => return false,
+            State::Holder {
+                announce_at,
+                defended,
+                ..
+            } if now - *defended >= DEFEND_INTERVAL => (*announce_at, *defended) = (now, now),
+            _ => own.wait(now + CONFLICT_RETRY, None),
+        }
+        true
+    }
+
+    /// Does what is due. All advertisements that have come must have been received.
     pub(super) fn step(&mut self, now: Instant) -> Outgoing {
         let was_frozen = self.is_stale(now);
         self.last_step = now;
         let mut outgoing = Outgoing::default();
-        for (address, state) in &mut self.addresses {
-            if was_frozen {
-                *state = backup(self.node, *address, now + TIMEOUT);
+        for (address, own) in &mut self.addresses {
+            match own.state {
+                State::Backup { probe_at, .. } if probe_at <= now => {
+                    // The holder may have stood still too, as the guests of one hypervisor do.
+                    own.state = State::Probing {
+                        take_at: now + if was_frozen { TIMEOUT } else { PROBE_TIMEOUT },
+                    };
+                    outgoing.probe.push(*address);
+                }
+                State::Probing { take_at } if take_at <= now => {
+                    (own.state, self.advertise_at) = (State::holder(now), now)
+                }
+                _ => {}
             }
-            if matches!(*state, State::Backup { take_at } if take_at <= now) {
-                let (since, announce_at) = (now, now);
-                (*state, self.advertise_at) = (State::Holder { since, announce_at }, now);
-            }
-            if let State::Holder { since, announce_at } = state
+            if let State::Holder {
+                since, announce_at, ..
+            } = &mut own.state
                 && *announce_at <= now
             {
                 *announce_at = now + announcement_interval(now - *since);
                 outgoing.announce.push(*address);
             }
         }
-        let claim = |holds| move |address| Claim { address, holds };
         let claims = &mut outgoing.claims;
-        claims.extend(self.released.drain(..).map(claim(false)));
+        claims.extend(self.released.drain(..).map(|address| Claim {
+            address,
+            penalty: None,
+        }));
         if self.advertise_at <= now {
             self.advertise_at = now + ADVERTISEMENT_INTERVAL;
-            claims.extend(self.held().map(claim(true)));
+            claims.extend(self.held().map(|address| Claim {
+                address,
+                penalty: Some(self.addresses[&address].fitness.penalty),
+            }));
         }
         outgoing
     }
 
     /// When [`Election::step`] has something to do.
     pub(super) fn next_step(&self) -> Instant {
-        let due = self.addresses.values().map(|state| match state {
-            State::Backup { take_at } => *take_at,
-            State::Holder { announce_at, .. } => *announce_at,
+        let due = self.addresses.values().map(|own| match own.state {
+            State::Backup { probe_at, .. } => probe_at,
+            State::Probing { take_at } => take_at,
+            State::Holder { announce_at, .. } => announce_at,
         });
         due.fold(self.advertise_at, Instant::min)
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = IpAddr> {
-        let all = self.addresses.iter();
-        all.filter_map(|(address, state)| matches!(state, State::Holder { .. }).then_some(*address))
+        self.addresses
+            .iter()
+            .filter_map(|(address, own)| own.is_held().then_some(*address))
     }
 
-    /// Whether this node responds to a request for the address now.
-    pub(super) fn holds(&self, address: IpAddr, now: Instant) -> bool {
-        !self.is_stale(now) && matches!(self.addresses.get(&address), Some(State::Holder { .. }))
+    /// Whether this node responds to a request for the address.
+    pub(super) fn holds(&self, address: IpAddr) -> bool {
+        self.addresses.get(&address).is_some_and(Candidacy::is_held)
     }
 
-    /// The process did not run for so long that others may have taken over, and has not read what they sent.
+    /// The process did not run for so long that others may have taken over.
     fn is_stale(&self, now: Instant) -> bool {
         now - self.last_step >= TIMEOUT
-    }
-}
-
-fn backup(node: u64, address: IpAddr, free_at: Instant) -> State {
-    let rank = 1.0 - priority(node, address) as f64 / u64::MAX as f64;
-    State::Backup {
-        take_at: free_at + MAX_DELAY.mul_f64(rank),
     }
 }
 
@@ -158,97 +263,4 @@ fn priority(node: u64, address: IpAddr) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const TICK: Duration = Duration::from_millis(20);
-
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Condition {
-        Well,
-        Frozen,
-        CutOff,
-        NotEligible,
-    }
-
-    fn condition() -> impl Strategy<Value = Condition> {
-        use Condition::*;
-        prop::sample::select(&[Well, Well, Frozen, CutOff, NotEligible][..])
-    }
-
-    /// Nodes on a link that delivers within a tick.
-    struct Simulation {
-        now: Instant,
-        nodes: Vec<Election>,
-        addresses: BTreeSet<IpAddr>,
-    }
-
-    impl Simulation {
-        fn tick(&mut self, conditions: &[Condition]) {
-            self.now += TICK;
-            let (now, none, mut sent) = (self.now, BTreeSet::new(), Vec::new());
-            for (node, condition) in self.nodes.iter_mut().zip(conditions) {
-                match condition {
-                    Condition::Frozen => continue,
-                    Condition::NotEligible => node.set_candidates(&none, now),
-                    _ => node.set_candidates(&self.addresses, now),
-                }
-                let claims = node.step(now).claims;
-                sent.extend((*condition != Condition::CutOff).then_some((node.node, claims)));
-            }
-            for (node, condition) in self.nodes.iter_mut().zip(conditions) {
-                let own = node.node;
-                for (sender, claims) in sent.iter().filter(|(sender, _)| *sender != own) {
-                    if *condition == Condition::Well {
-                        node.receive(*sender, claims, now);
-                    }
-                }
-            }
-        }
-
-        /// For each address the nodes that a client hears.
-        fn holders(&self, conditions: &[Condition]) -> Vec<Vec<u64>> {
-            let of = |address: &IpAddr| {
-                let nodes = self.nodes.iter().zip(conditions);
-                let heard =
-                    nodes.filter(|(_, c)| !matches!(c, Condition::Frozen | Condition::CutOff));
-                let holders = heard.filter(|(node, _)| node.holds(*address, self.now));
-                holders.map(|(node, _)| node.node).collect()
-            };
-            self.addresses.iter().map(of).collect()
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
-
-        #[test]
-        fn each_address_soon_has_one_holder_and_keeps_it(
-            ids in prop::collection::btree_set(any::<u64>(), 4),
-            phases in prop::collection::vec((prop::array::uniform4(condition()), 1..150u32), 1..10),
-        ) {
-            let now = Instant::now();
-            let mut link = Simulation {
-                now,
-                nodes: ids.iter().map(|id| Election::new(*id, now)).collect(),
-                addresses: (1..4).map(|last| IpAddr::from([192, 0, 2, last])).collect(),
-            };
-            for (conditions, ticks) in phases {
-                let (expected, mut settled) = (usize::from(conditions.contains(&Condition::Well)), None);
-                for tick in 1..=ticks {
-                    link.tick(&conditions);
-                    let holders = link.holders(&conditions);
-                    if TICK * tick > ADVERTISEMENT_INTERVAL + TICK {
-                        prop_assert!(holders.iter().all(|nodes| nodes.len() <= 1), "{holders:?}");
-                    }
-                    if TICK * tick >= Duration::from_millis(1800) {
-                        prop_assert!(holders.iter().all(|nodes| nodes.len() == expected), "{holders:?}");
-                        prop_assert_eq!(&*settled.get_or_insert(holders.clone()), &holders);
-                    }
-                }
-            }
-        }
-    }
-}
+mod tests;

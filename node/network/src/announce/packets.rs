@@ -11,7 +11,7 @@ pub(super) const ELECTION: u16 = 0x88b5;
 
 pub(super) const ICMPV6: u8 = 58;
 pub(super) const NEIGHBOUR_SOLICITATION: u8 = 135;
-const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const BROADCAST: Mac = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
@@ -69,6 +69,45 @@ impl Request {
     }
 }
 
+pub(super) fn mac_text(mac: &Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
+}
+
+/// The address that the sender of an ARP reply, a gratuitous ARP request or a neighbour advertisement says it has. Other requests
+/// prove nothing: a node that still answers a client from a former address may send them.
+pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Some([operation, rest @ ..]) = bytes.strip_prefix(&ARP_HEADER) {
+        let (sender, target) = (rest.get(6..)?.first_chunk::<4>()?, rest.get(16..20)?);
+        return (*operation == ARP_REPLY || sender == target).then(|| (*sender).into());
+    }
+    let target = *bytes.get(48..)?.first_chunk::<16>()?;
+    (bytes[6..8] == [ICMPV6, 255] && bytes[40] == NEIGHBOUR_ADVERTISEMENT).then(|| target.into())
+}
+
+/// Asks whether anybody has the address, and changes no cache: an ARP probe, or the solicitation of duplicate address detection.
+pub(super) fn probe(address: IpAddr, own: Mac) -> Packet {
+    match address {
+        IpAddr::V4(address) => Packet {
+            to: BROADCAST,
+            ..arp(ARP_REQUEST, (own, Ipv4Addr::UNSPECIFIED), ([0; 6], address))
+        },
+        IpAddr::V6(address) => {
+            let group = solicited_node_group(address);
+            let [.., a, b, c, d] = group.octets();
+            let message = [
+                &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
+                &address.octets(),
+            ]
+            .concat();
+            icmpv6(
+                Ipv6Addr::UNSPECIFIED,
+                ([0x33, 0x33, a, b, c, d], group),
+                &message,
+            )
+        }
+    }
+}
+
 /// A gratuitous ARP request, or an unsolicited neighbour advertisement.
 pub(super) fn announcement(address: IpAddr, own: Mac) -> Packet {
     match address {
@@ -95,23 +134,30 @@ fn arp(operation: u8, from: (Mac, Ipv4Addr), to: (Mac, Ipv4Addr)) -> Packet {
 fn neighbour_advertisement(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Packet {
     const SOLICITED: u8 = 0x40;
     const OVERRIDE: u8 = 0x20;
-    const LENGTH: u8 = 32;
+
     let flags = OVERRIDE | if to.1 == ALL_NODES { 0 } else { SOLICITED };
-    let (source, destination) = (from.1.octets(), to.1.octets());
-    let parts: [&[u8]; 7] = [
-        &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255],
-        &source,
-        &destination,
+    let parts: [&[u8]; 4] = [
         &[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0],
-        &source,
+        &from.1.octets(),
         // The option "target link-layer address".
         &[2, 1],
         &from.0,
     ];
-    let mut payload = parts.concat();
+    icmpv6(from.1, to, &parts.concat())
+}
+
+fn icmpv6(from: Ipv6Addr, to: (Mac, Ipv6Addr), message: &[u8]) -> Packet {
+    let length = message.len() as u8;
+    let mut payload = [
+        &[0x60, 0, 0, 0, 0, length, ICMPV6, 255][..],
+        &from.octets(),
+        &to.1.octets(),
+        message,
+    ]
+    .concat();
     let words = payload[8..].as_chunks::<2>().0.iter();
     let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
-    let sum = sum + u32::from(LENGTH) + u32::from(ICMPV6);
+    let sum = sum + u32::from(length) + u32::from(ICMPV6);
     let sum = (sum & 0xffff) + (sum >> 16);
     let checksum = !((sum + (sum >> 16)) as u16);
     payload[42..44].copy_from_slice(&checksum.to_be_bytes());
@@ -132,16 +178,17 @@ pub(super) fn solicited_node_group(address: Ipv6Addr) -> Ipv6Addr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) address: IpAddr,
-    /// False if it has just released it.
-    pub(super) holds: bool,
+    /// How badly it serves the address; none if it has just released it.
+    pub(super) penalty: Option<u8>,
 }
 
-/// The magic, the node's id, a count, and for each claim a flag and 16 bytes of address.
+/// The magic, the node's id, a count, and for each claim one byte and 16 bytes of address. That byte is 0 for a release, and else
+/// the penalty plus 1. Version 0.3 sends only 0 and 1, and reads any other value as 1.
 pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
     claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
         let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();
         for claim in claims {
-            payload.push(claim.holds.into());
+            payload.push(claim.penalty.map_or(0, |penalty| penalty + 1));
             payload.extend(as_ipv6(claim.address).octets());
         }
         Packet {
@@ -158,7 +205,7 @@ pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(u64, Vec<Claim>)> {
     let claims = rest.as_chunks::<17>().0.get(..usize::from(*count))?;
     let claims = claims.iter().map(|[holds, address @ ..]| Claim {
         address: Ipv6Addr::from(*address).to_canonical(),
-        holds: *holds != 0,
+        penalty: holds.checked_sub(1),
     });
     Some((u64::from_be_bytes(*node), claims.collect()))
 }
@@ -180,9 +227,9 @@ mod tests {
         #[test]
         fn advertisements_are_read_as_written_also_with_padding_and_not_when_cut(
             node: u64,
-            claims in prop::collection::vec(any::<(IpAddr, bool)>(), 1..200),
+            claims in prop::collection::vec(any::<(IpAddr, u8)>(), 1..200),
         ) {
-            let claim = |(ip, holds): (IpAddr, bool)| Claim { address: ip.to_canonical(), holds };
+            let claim = |(ip, byte): (IpAddr, u8)| Claim { address: ip.to_canonical(), penalty: byte.checked_sub(1) };
             let claims: Vec<Claim> = claims.into_iter().map(claim).collect();
             let mut read = Vec::new();
             for Packet { mut payload, .. } in advertisements(node, &claims) {
@@ -203,6 +250,7 @@ mod tests {
             let payload = announcement(address.parse().unwrap(), [2; 6]).payload;
             for part in (0..=payload.len()).map(|length| &payload[..length]) {
                 assert_eq!(Request::from_arp(part).or(Request::from_ipv6(part)), None);
+                assert!(asserted_address(part).is_none_or(|found| found.to_string() == address));
             }
         }
     }

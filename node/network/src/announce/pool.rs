@@ -6,20 +6,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::AnnounceError;
+use super::candidates::{Candidates, Fitness, OwnState, candidates};
 use super::election::Election;
 use super::links::{self, Link};
-use super::packets::{self, Request};
+use super::packets::{self, Mac, Request};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
 use crate::agent::NodeAgent;
 use crate::kernel::notifications::LinkWatch;
 use crate::local_node::LocalNode;
-use crate::services::{Key, ServiceCache, ServiceState};
+use crate::routes::{Balancing, Published};
+use crate::services::{ServiceCache, ServiceState};
+
+/// For so long after its last advertisement, a host's ARP and NDP packets are no conflict: the election decides.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Advertisements are not authenticated, so their senders need a limit.
+const MAX_PEERS: usize = 4096;
+/// The time between two Events about one conflict.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What the announcements are made from.
 pub(crate) struct Pool {
@@ -31,19 +41,22 @@ pub(crate) struct Pool {
     pub(crate) saved: Option<ServiceState>,
     pub(crate) node: watch::Receiver<LocalNode>,
     pub(crate) agent: Arc<dyn NodeAgent>,
+    pub(crate) health: health::Health,
+    /// Says which nodes this one does not reach.
+    pub(crate) routes: watch::Receiver<Option<Published>>,
+    /// Gets the addresses that this node holds.
+    pub(crate) balancing: watch::Sender<Balancing>,
 }
-
-/// The addresses that this node may hold, each with one of its Services.
-type Candidates = BTreeMap<IpAddr, Key>;
 
 /// Runs for ever. It has neither sockets nor timers while there is no address to hold.
 pub(crate) async fn run(mut pool: Pool) -> Result<(), AnnounceError> {
     let mut progress = pool.services.progress();
     let mut announcer: Option<Announcer> = None;
     loop {
-        let candidates = pool.candidates();
+        let problems = pool.health.problems();
+        let candidates = pool.candidates(&problems);
         if announcer.is_none() && !candidates.is_empty() {
-            announcer = Some(Announcer::open(&pool.node_name)?);
+            announcer = Some(Announcer::open(&pool)?);
         }
         if let Some(announcer) = announcer.as_mut().filter(|a| a.candidates != candidates) {
             announcer.candidates = candidates;
@@ -60,6 +73,8 @@ pub(crate) async fn run(mut pool: Pool) -> Result<(), AnnounceError> {
             tokio::select! {
                 Ok(()) = progress.changed() => break,
                 Ok(()) = pool.node.changed() => break,
+                Ok(()) = pool.routes.changed() => break,
+                _ = pool.health.changed_from(&problems) => break,
                 served = event => served?,
             }
             if let Some(announcer) = &mut announcer {
@@ -70,33 +85,22 @@ pub(crate) async fn run(mut pool: Pool) -> Result<(), AnnounceError> {
 }
 
 impl Pool {
-    fn candidates(&mut self) -> Candidates {
+    fn candidates(&mut self, problems: &[health::Problem]) -> Candidates {
         self.saved.take_if(|_| self.services.synced());
         let node = self.node.borrow().clone();
+        let routes = self.routes.borrow().clone().unwrap_or_default();
+        let own = OwnState {
+            name: &self.node_name,
+            problems,
+            is_synced: self.services.synced(),
+            silent_nodes: &routes.silent_nodes,
+        };
         match &self.saved {
             _ if node.excluded || !node.eligible => Candidates::new(),
-            Some(saved) => candidates(saved, &self.node_name),
-            None => candidates(&self.services.state(), &self.node_name),
+            Some(saved) => candidates(saved, &own),
+            None => candidates(&self.services.state(), &own),
         }
     }
-}
-
-/// With `externalTrafficPolicy: Local` the node needs a ready endpoint, for every Service that shares the address.
-fn candidates(state: &ServiceState, node: &str) -> Candidates {
-    let (mut all, mut barred) = (Candidates::new(), BTreeSet::new());
-    for service in state.services().filter(|service| service.pool_address) {
-        let key = service.key();
-        for address in &service.load_balancer_ips {
-            let endpoints = state.slices(&key).flat_map(|slice| &slice.endpoints);
-            let mut local = endpoints.filter(|e| e.ready && e.node.as_deref() == Some(node));
-            if service.external_local && !local.any(|e| e.address.is_ipv4() == address.is_ipv4()) {
-                barred.insert(*address);
-            }
-            all.insert(*address, key.clone());
-        }
-    }
-    all.retain(|address, _| !barred.contains(address));
-    all
 }
 
 /// The sockets, and an election on each link that has had a candidate.
@@ -106,6 +110,12 @@ struct Announcer {
     segments: BTreeMap<u32, Segment>,
     /// Those of which an Event has said that they have no link.
     unplaced: BTreeSet<IpAddr>,
+    /// When each other node last advertised.
+    peers: BTreeMap<Mac, Instant>,
+    /// When an Event last said that another host has the address.
+    conflicts: BTreeMap<IpAddr, Instant>,
+    agent: Arc<dyn NodeAgent>,
+    balancing: watch::Sender<Balancing>,
     links: LinkWatch,
     advertisements: PacketSocket,
     arp: PacketSocket,
@@ -121,13 +131,17 @@ struct Segment {
 }
 
 impl Announcer {
-    fn open(node_name: &str) -> Result<Announcer, AnnounceError> {
-        let hash = Sha256::digest(node_name);
+    fn open(pool: &Pool) -> Result<Announcer, AnnounceError> {
+        let hash = Sha256::digest(&pool.node_name);
         Ok(Announcer {
             node: u64::from_be_bytes(std::array::from_fn(|at| hash[at])),
             candidates: Candidates::new(),
             segments: BTreeMap::new(),
             unplaced: BTreeSet::new(),
+            peers: BTreeMap::new(),
+            conflicts: BTreeMap::new(),
+            agent: pool.agent.clone(),
+            balancing: pool.balancing.clone(),
             links: LinkWatch::new()?,
             advertisements: PacketSocket::open(packets::ELECTION)?,
             arp: PacketSocket::open(packets::ARP)?,
@@ -138,13 +152,16 @@ impl Announcer {
     /// Gives each candidate to the election on its link, if that is up.
     fn place(&mut self, pool: &Pool) -> Result<(), AnnounceError> {
         let (links, now) = (links::read(), Instant::now());
-        let mut placed: BTreeMap<u32, BTreeSet<IpAddr>> = BTreeMap::new();
+        let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
         let reported = std::mem::take(&mut self.unplaced);
-        for (address, service) in &self.candidates {
+        for (address, (service, fitness)) in &self.candidates {
             match links::find(&links, *address, pool.interface.as_deref()) {
                 Ok(link) if link.check().is_err() => {}
                 Ok(link) => {
-                    placed.entry(link.index).or_default().insert(*address);
+                    placed
+                        .entry(link.index)
+                        .or_default()
+                        .insert(*address, *fitness);
                     let segment = self.segments.entry(link.index).or_insert_with(|| Segment {
                         link: link.clone(),
                         election: Election::new(self.node, now),
@@ -157,7 +174,7 @@ impl Announcer {
                     if !reported.contains(address) {
                         let message = format!("Node {} cannot announce: {error}", pool.node_name);
                         let agent = &pool.agent;
-                        agent.record_service_warning(service, "AnnounceFailed", message);
+                        agent.record_warning(service.reference(), "AnnounceFailed", message);
                     }
                 }
             }
@@ -202,13 +219,46 @@ impl Announcer {
             && sender != self.node
         {
             segment.election.receive(sender, &claims, Instant::now());
+            if self.peers.len() < MAX_PEERS {
+                self.peers.insert(packet.from, Instant::now());
+            }
         }
     }
 
-    fn respond(&self, packet: &Received, parse: fn(&[u8]) -> Option<Request>) {
+    /// Before any decision: this process may not have run for a while.
+    fn receive_waiting(&mut self) {
+        for packet in self.advertisements.waiting() {
+            self.receive(&packet);
+        }
+    }
+
+    fn notice_conflict(&mut self, packet: &Received) -> Option<()> {
+        let (address, now) = (packets::asserted_address(&packet.payload)?, Instant::now());
+        let (service, _) = self.candidates.get(&address)?;
+        let Segment { link, election, .. } = self.segments.get_mut(&packet.link)?;
+        let is_known = packet.from == link.mac || self.peers.contains_key(&packet.from);
+        if !is_known && election.conflict(address, now) && !self.conflicts.contains_key(&address) {
+            self.conflicts.insert(address, now);
+            let message = format!(
+                "{}. Take the address out of --load-balancer-pool. If that host is a node, let the link of {} pass the Ethernet type {:#x}, \
+                 by which nodes elect a holder",
+                AnnounceError::InUse(address, packet.from),
+                link.name,
+                packets::ELECTION
+            );
+            tracing::warn!("{message}");
+            self.agent
+                .record_warning(service.reference(), "AddressConflict", message);
+        }
+        Some(())
+    }
+
+    fn respond(&mut self, packet: &Received, parse: fn(&[u8]) -> Option<Request>) {
+        self.receive_waiting();
+        self.notice_conflict(packet);
         if let Some(Segment { link, election, .. }) = self.segments.get(&packet.link)
             && let Some(request) = parse(&packet.payload)
-            && election.holds(request.target, Instant::now())
+            && election.holds(request.target)
         {
             let response = request.response(link.mac, packet.from);
             self.arp.send(link.index, &response);
@@ -216,16 +266,45 @@ impl Announcer {
     }
 
     fn step(&mut self) -> Result<(), AnnounceError> {
+        self.receive_waiting();
+        // The reply to a probe may be among them.
+        for packet in self.arp.waiting() {
+            self.respond(&packet, Request::from_arp);
+        }
+        for packet in self
+            .ndp
+            .as_ref()
+            .map(PacketSocket::waiting)
+            .unwrap_or_default()
+        {
+            self.respond(&packet, Request::from_ipv6);
+        }
+        self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
+        self.conflicts
+            .retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
         for segment in self.segments.values_mut() {
             let outgoing = segment.election.step(Instant::now());
             segment.record_held()?;
             let announcements = outgoing.announce.iter();
             let announcements = announcements.map(|a| packets::announcement(*a, segment.link.mac));
-            for packet in packets::advertisements(self.node, &outgoing.claims).chain(announcements)
+            let probes = outgoing
+                .probe
+                .iter()
+                .map(|a| packets::probe(*a, segment.link.mac));
+            for packet in packets::advertisements(self.node, &outgoing.claims)
+                .chain(announcements)
+                .chain(probes)
             {
                 self.advertisements.send(segment.link.index, &packet);
             }
         }
+        let held = self
+            .segments
+            .values()
+            .flat_map(|segment| segment.election.held())
+            .collect();
+        self.balancing
+            .send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
         Ok(())
     }
 }

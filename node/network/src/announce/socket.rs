@@ -13,6 +13,9 @@ use tokio::io::unix::AsyncFd;
 
 use super::packets::{self, Mac, Packet};
 
+/// More than a socket's buffer holds.
+const MAX_WAITING: usize = 1024;
+
 /// A packet that has come in.
 pub(super) struct Received {
     pub(super) link: u32,
@@ -23,12 +26,12 @@ pub(super) struct Received {
 pub(super) struct PacketSocket(AsyncFd<OwnedFd>);
 
 impl PacketSocket {
-    /// With the EtherType 0 it receives nothing, and of IPv6 only neighbour solicitations.
+    /// Of IPv6 it receives only neighbour solicitations and advertisements.
     #[expect(unsafe_code, reason = "`tokio` registers a descriptor in no other way")]
     pub(super) fn open(ether_type: u16) -> io::Result<PacketSocket> {
         let socket = datagram_socket(AddressFamily::Packet)?;
         if ether_type == packets::IPV6 {
-            accept_only_solicitations(&socket)?;
+            accept_only_ndp(&socket)?;
         }
         bind(socket.as_raw_fd(), &link_address(0, ether_type, [0; 6]))?;
         // SAFETY: an `OwnedFd` keeps its descriptor open, and nothing here replaces it.
@@ -38,11 +41,20 @@ impl PacketSocket {
 
     /// Cancel safe.
     pub(super) async fn receive(&self) -> io::Result<Received> {
+        self.0.async_io(Interest::READABLE, |_| self.read()).await
+    }
+
+    /// The packets that are there already, up to a limit that a flood cannot hold up.
+    pub(super) fn waiting(&self) -> Vec<Received> {
+        std::iter::from_fn(|| self.read().ok())
+            .take(MAX_WAITING)
+            .collect()
+    }
+
+    fn read(&self) -> io::Result<Received> {
         let mut buffer = [0; 1500];
         loop {
-            let read =
-                |socket: &OwnedFd| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut buffer)?);
-            let (length, sender) = self.0.async_io(Interest::READABLE, read).await?;
+            let (length, sender) = recvfrom::<LinkAddr>(self.0.as_raw_fd(), &mut buffer)?;
             // The others are for another host, or of a VLAN that this machine is not in.
             if let Some(sender) = sender.filter(|s| s.pkttype() <= libc::PACKET_MULTICAST)
                 && let Some(from) = sender.addr()
@@ -88,7 +100,7 @@ fn link_address(link: u32, ether_type: u16, [a, b, c, d, e, f]: Mac) -> LinkAddr
 
 /// Leaves all other IPv6 traffic in the kernel.
 #[expect(unsafe_code, reason = "`nix` does not attach socket filters")]
-fn accept_only_solicitations(socket: &OwnedFd) -> io::Result<()> {
+fn accept_only_ndp(socket: &OwnedFd) -> io::Result<()> {
     let instruction = |code: u32, jf: u8, k: u32| libc::sock_filter {
         code: code as u16,
         jt: 0,
@@ -99,8 +111,12 @@ fn accept_only_solicitations(socket: &OwnedFd) -> io::Result<()> {
     let skip_unless = |byte: u8, n| instruction(libc::BPF_JMP | libc::BPF_JEQ, n, byte.into());
     let mut filter = [
         load(6),
-        skip_unless(packets::ICMPV6, 3),
+        skip_unless(packets::ICMPV6, 4),
         load(40),
+        libc::sock_filter {
+            jt: 1,
+            ..skip_unless(packets::NEIGHBOUR_ADVERTISEMENT, 0)
+        },
         skip_unless(packets::NEIGHBOUR_SOLICITATION, 1),
         instruction(libc::BPF_RET, 0, u32::MAX),
         instruction(libc::BPF_RET, 0, 0),

@@ -12,10 +12,35 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{Pool, VirtualIp, run};
 use crate::local_node::LocalNode;
 use crate::services::{ServiceCache, ServiceInfo, SliceInfo};
-use crate::testbed::{Namespace, NoAgent, missing};
+use crate::testbed::{Namespace, missing};
 
 const ADDRESSES: [&str; 2] = ["192.0.2.99", "2001:db8::99"];
 const NAMES: [&str; 2] = ["node0", "node1"];
+
+/// The messages of the Events that nodes have recorded.
+static WARNINGS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
+
+struct Warnings;
+
+#[async_trait::async_trait]
+impl crate::NodeAgent for Warnings {
+    async fn update_pod_cidr(
+        &self,
+        _: &str,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        Ok(())
+    }
+    fn set_dns_redirects(&self, _: Vec<crate::HostPort>) {}
+    async fn host_network_port_declared(&self, _: u16) {}
+    fn record_warning(
+        &self,
+        _: k8s_openapi::api::core::v1::ObjectReference,
+        _: &'static str,
+        message: String,
+    ) {
+        WARNINGS.lock().push(message);
+    }
+}
 
 /// A client whose bridge has two nodes.
 fn lan() -> (Namespace, [Namespace; 2]) {
@@ -79,7 +104,10 @@ fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropG
         services: services.clone(),
         saved: None,
         node: watch::channel(LocalNode::default()).1,
-        agent: Arc::new(NoAgent),
+        agent: Arc::new(Warnings),
+        health: Default::default(),
+        routes: watch::channel(None).1,
+        balancing: Default::default(),
     };
     let stop = CancellationToken::new();
     let running = stop.clone().run_until_cancelled_owned(run(pool));
@@ -225,5 +253,69 @@ fn a_virtual_ip_is_announced_is_no_source_and_expires() {
     ] {
         let refused = nodes[0].run(move || VirtualIp::check(address.parse().unwrap(), None));
         assert!(refused.unwrap_err().to_string().contains(why), "{address}");
+    }
+}
+
+fn conflicts_are_reported(node: usize) {
+    for address in ADDRESSES {
+        let expected =
+            format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
+        eventually(&expected, || {
+            WARNINGS
+                .lock()
+                .iter()
+                .position(|one| one.starts_with(&expected))
+        });
+    }
+}
+
+#[test]
+fn an_address_of_another_host_is_taken_only_once_it_is_free() {
+    if let Some(reason) = missing(&["ip"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    for address in ADDRESSES {
+        nodes[1].ip(&format!("addr add {address} dev eth0 nodad"));
+        assert_eq!(resolve(&client, address), 1);
+    }
+    put_service(&services, "Cluster");
+    let _running = announce(&nodes[0], NAMES[0], &services);
+    conflicts_are_reported(1);
+    for address in ADDRESSES {
+        let held = nodes[0].block_on(move || async move {
+            VirtualIp::open(address.parse().unwrap(), None)?
+                .hold()
+                .await
+        });
+        assert!(
+            matches!(held, Err(super::AnnounceError::InUse(..))),
+            "{held:?}"
+        );
+        assert_eq!(cached(&client, address), Some(1));
+        nodes[1].ip(&format!("addr del {address} dev eth0"));
+        eventually("it is taken", || {
+            cached(&client, address).filter(|node| *node == 0)
+        });
+    }
+}
+
+#[test]
+fn a_link_that_drops_advertisements_is_named_and_has_one_holder() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    client.sh("nft 'table bridge t { chain c { type filter hook forward priority 0; ether type 0x88b5 drop; }; }'");
+    put_service(&services, "Cluster");
+    let first = announce(&nodes[0], NAMES[0], &services);
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    let _second = announce(&nodes[1], NAMES[1], &services);
+    conflicts_are_reported(0);
+    drop(first);
+    for address in ADDRESSES {
+        eventually("it moves", || {
+            cached(&client, address).filter(|node| *node == 1)
+        });
     }
 }

@@ -2,11 +2,14 @@
 //! outlive a process that was killed or is frozen.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressScope, CacheInfo};
 use rtnetlink::{AddressAddRequest, Handle};
 use tokio::time::Instant;
 
+use super::links::Link;
+use super::packets::Mac;
 use super::socket::PacketSocket;
 use super::{AnnounceError, announcement_interval, links, packets};
 use crate::kernel::netlink::{connect, step};
@@ -16,6 +19,12 @@ const LIFETIME_SECONDS: u32 = 2;
 /// Programs that list addresses see it under this name in place of the interface's, if it is of IPv4.
 const LABEL: &str = "xebec-vip";
 
+/// How many probes [`VirtualIp::probe`] sends, and how long it waits after each.
+const PROBES: u32 = 3;
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// By then the address has expired at a former holder that was killed.
+const HANDOVER_TIME: Duration = Duration::from_secs(5);
+
 /// A virtual IP address, held or not.
 pub struct VirtualIp {
     address: IpAddr,
@@ -23,17 +32,20 @@ pub struct VirtualIp {
     netlink: Handle,
     socket: PacketSocket,
     held: Option<Held>,
+    is_handover: bool,
 }
 
 struct Held {
     link: u32,
     since: Instant,
     announce_at: Instant,
+    /// Whether no other host had the address once the handover was over.
+    is_confirmed: bool,
 }
 
 impl VirtualIp {
     /// How often [`VirtualIp::hold`] must be called.
-    pub const RENEW_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+    pub const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
     /// `interface` counts if none is in the address's subnet. Needs `CAP_NET_RAW`, and later `CAP_NET_ADMIN`.
     pub fn open(address: IpAddr, interface: Option<String>) -> Result<VirtualIp, AnnounceError> {
@@ -41,8 +53,13 @@ impl VirtualIp {
             address,
             interface,
             netlink: connect()?,
-            socket: PacketSocket::open(0)?,
+            socket: PacketSocket::open(if address.is_ipv4() {
+                packets::ARP
+            } else {
+                packets::IPV6
+            })?,
             held: None,
+            is_handover: false,
         })
     }
 
@@ -51,7 +68,42 @@ impl VirtualIp {
         Ok(links::find(&links::read(), address, interface)?.check()?)
     }
 
+    /// Says that another machine of this cluster has held the address until now. It is then taken at once, and probed a few seconds
+    /// later: the kernel of a holder that was killed still responds.
+    pub fn expect_handover(&mut self) {
+        self.is_handover = true;
+    }
+
+    /// Fails if another host responds for the address (RFC 5227).
+    async fn probe(&self, link: &Link, links: &[Link]) -> Result<(), AnnounceError> {
+        self.socket.waiting();
+        for _ in 0..PROBES {
+            self.socket
+                .send(link.index, &packets::probe(self.address, link.mac));
+            tokio::time::sleep(PROBE_TIMEOUT).await;
+            if let Some(mac) = self.other_holder(link, links) {
+                return Err(AnnounceError::InUse(self.address, mac));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads what has come. Another interface of this machine on the same link responds too.
+    fn other_holder(&self, link: &Link, links: &[Link]) -> Option<Mac> {
+        let all = self.socket.waiting().into_iter();
+        let asserted = all.filter(|packet| {
+            packet.link == link.index
+                && packets::asserted_address(&packet.payload) == Some(self.address)
+        });
+        asserted
+            .map(|packet| packet.from)
+            .find(|mac| links.iter().all(|own| own.mac != *mac))
+    }
+
     /// Takes the address or renews it, and announces it when that is due.
+    ///
+    /// # Errors
+    /// With [`AnnounceError::InUse`], whoever had the address first keeps it, be it this machine or the other. Go on calling then.
     pub async fn hold(&mut self) -> Result<(), AnnounceError> {
         let (links, address, now) = (links::read(), self.address, Instant::now());
         let link = links::find(&links, address, self.interface.as_deref())?;
@@ -63,6 +115,9 @@ impl VirtualIp {
         {
             self.release().await;
         }
+        if self.held.is_none() && !std::mem::take(&mut self.is_handover) {
+            self.probe(link, &links).await?;
+        }
         let added = self.request(link.index).replace().execute().await;
         added.map_err(step(format!("add {address} to {}", link.name)))?;
         let held = self.held.get_or_insert_with(|| {
@@ -71,6 +126,7 @@ impl VirtualIp {
                 link: link.index,
                 since: now,
                 announce_at: now,
+                is_confirmed: false,
             }
         });
         if held.announce_at <= now + Self::RENEW_INTERVAL / 2 {
@@ -78,7 +134,21 @@ impl VirtualIp {
             let packet = packets::announcement(address, link.mac);
             self.socket.send(link.index, &packet);
         }
-        Ok(())
+        let (is_settled, is_confirmed) = (now - held.since >= HANDOVER_TIME, held.is_confirmed);
+        held.is_confirmed = is_settled;
+        if !is_settled || is_confirmed && self.other_holder(link, &links).is_none() {
+            return Ok(());
+        }
+        let probed = self.probe(link, &links).await;
+        match (&probed, is_confirmed) {
+            (Ok(()), _) => {}
+            (Err(_), false) => self.release().await,
+            // The reply keeps the conflict in sight for the next call.
+            (Err(_), true) => self
+                .socket
+                .send(link.index, &packets::probe(address, link.mac)),
+        }
+        probed
     }
 
     /// Removes the address if it is held. Should that fail, it expires.

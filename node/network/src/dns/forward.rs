@@ -65,7 +65,7 @@ impl Forwarder {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let (down, mut up): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| r.is_down());
         if up.is_empty() {
-            Metric::AllResolversDown.count(String::new());
+            Metric::AllResolversDown.count(&[]);
             let one = turn
                 .checked_rem(down.len())
                 .map(|index| down[index].clone());
@@ -101,10 +101,10 @@ impl Forwarder {
             } else {
                 "denial"
             };
-            Metric::CacheHits.count(format!(r#"{SERVER},type="{kind}",zones=".""#));
+            Metric::CacheHits.count(&[SERVER, kind, "."]);
             return Some(known);
         }
-        Metric::CacheMisses.count(format!(r#"{SERVER},zones=".""#));
+        Metric::CacheMisses.count(&[SERVER, "."]);
         for resolver in self.attempts(host) {
             if let Some(response) = resolver.ask(query, transport).await {
                 self.answers

@@ -3,8 +3,8 @@
 //! A DNS process counts and hands its counts to the agent, which adds them up and shows them with the node's other metrics.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
+use component_metrics::{Kind, Page};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use parking_lot::Mutex;
@@ -55,28 +55,41 @@ impl Metric {
         }
     }
 
-    pub(super) fn count(self, labels: String) {
+    fn labels(self) -> &'static [&'static str] {
+        match self {
+            Metric::Requests => &["server", "zone", "proto", "family", "type"],
+            Metric::Responses => &["server", "zone", "rcode"],
+            Metric::RequestDuration => &["server", "zone"],
+            Metric::RequestSize | Metric::ResponseSize => &["server", "zone", "proto"],
+            Metric::CacheHits => &["server", "type", "zones"],
+            Metric::CacheMisses => &["server", "zones"],
+            Metric::ForwardDuration => &["proxy_name", "to", "rcode"],
+            Metric::HealthCheckFailures => &["proxy_name", "to"],
+            Metric::AllResolversDown | Metric::ForwardRejects => &[],
+        }
+    }
+
+    /// `labels` are the values of [`Metric::labels`].
+    pub(super) fn count(self, labels: &[&str]) {
         self.observe(labels, 0.0);
     }
 
-    pub(super) fn observe(self, labels: String, value: f64) {
+    pub(super) fn observe(self, labels: &[&str], value: f64) {
         let mut counts = COUNTS.lock();
-        let series = counts.series(self, labels);
-        series.count += 1;
+        let series = counts.series(self, labels.join("\n"));
         series.sum += value;
-        let buckets = series.buckets.iter_mut().zip(self.describe().2);
-        buckets.for_each(|(count, bound)| *count += u64::from(value <= *bound));
+        series.buckets[self.describe().2.partition_point(|bound| *bound < value)] += 1;
     }
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Series {
-    count: u64,
     sum: f64,
+    /// Not cumulative. The last is for values above all bounds, and is the only one of a counter.
     buckets: Vec<u64>,
 }
 
-/// Series by metric and labels.
+/// Series by metric, and by the values of their labels as lines.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Counts(BTreeMap<Metric, BTreeMap<String, Series>>);
 
@@ -84,7 +97,7 @@ impl Counts {
     fn series(&mut self, metric: Metric, labels: String) -> &mut Series {
         let series = self.0.entry(metric).or_default().entry(labels);
         series.or_insert_with(|| Series {
-            buckets: vec![0; metric.describe().2.len()],
+            buckets: vec![0; metric.describe().2.len() + 1],
             ..Series::default()
         })
     }
@@ -105,7 +118,7 @@ pub(super) fn add(json: &str) {
     for (metric, all) in more.0 {
         for (labels, more) in all {
             let series = counts.series(metric, labels);
-            series.count += more.count;
+
             series.sum += more.sum;
             let buckets = series.buckets.iter_mut().zip(more.buckets);
             buckets.for_each(|(count, more)| *count += more);
@@ -115,41 +128,37 @@ pub(super) fn add(json: &str) {
 
 /// The metrics of this node's cluster DNS, in Prometheus' text format.
 pub fn cluster_dns_metrics() -> String {
-    let mut page = String::new();
+    let mut page = Page::default();
     for (metric, all) in &COUNTS.lock().0 {
         let (name, help, bounds) = metric.describe();
-        let kind = if bounds.is_empty() {
-            "counter"
-        } else {
-            "histogram"
-        };
-        let name = format!("coredns_{name}");
-        let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, series) in all {
-            let Series {
-                count,
-                sum,
-                buckets,
-            } = series;
-            if bounds.is_empty() {
-                let _ = writeln!(page, "{name}{{{labels}}} {count}");
-                continue;
+        let (name, is_counter) = (format!("coredns_{name}"), bounds.is_empty());
+        page.family(
+            &name,
+            if is_counter {
+                Kind::Counter
+            } else {
+                Kind::Histogram
+            },
+            help,
+        );
+        for (values, Series { sum, buckets }) in all {
+            let labels: Vec<_> = metric
+                .labels()
+                .iter()
+                .copied()
+                .zip(values.lines())
+                .collect();
+            match is_counter {
+                true => page.series(&name, &labels, buckets[0] as f64, None),
+                false => page.histogram(&name, &labels, bounds, buckets.iter().copied(), *sum),
             }
-            for (bound, count) in bounds.iter().zip(buckets) {
-                let _ = writeln!(page, "{name}_bucket{{{labels},le=\"{bound}\"}} {count}");
-            }
-            let _ = writeln!(page, "{name}_bucket{{{labels},le=\"+Inf\"}} {count}");
-            let _ = writeln!(
-                page,
-                "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {count}"
-            );
         }
     }
-    page
+    page.finish()
 }
 
 /// The label `server`, as in CoreDNS's usual configuration.
-pub(super) const SERVER: &str = r#"server="dns://:53""#;
+pub(super) const SERVER: &str = "dns://:53";
 
 /// The label `rcode` of a response's bytes.
 pub(super) fn code_label(response: &[u8]) -> &'static str {

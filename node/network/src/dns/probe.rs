@@ -23,9 +23,10 @@ pub(super) enum ProbeError {
     Silent(SocketAddr),
 }
 
-/// A socket from the server's own address to the server. Fails while that address is not this node's, so nothing leaves the node.
+/// A socket from the loopback address to the server. Fails while that address is not this node's, so nothing leaves the node.
 pub(super) fn connect(server: SocketAddr) -> std::io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((server.ip(), 0))?;
+    UdpSocket::bind((server.ip(), 0))?;
+    let socket = UdpSocket::bind((crate::IpFamily::of(server.ip()).loopback(), 0))?;
     socket.connect(server)?;
     socket.set_nonblocking(true)?;
     Ok(socket)

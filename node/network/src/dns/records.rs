@@ -229,25 +229,37 @@ impl Zone<'_> {
                     .ports
                     .iter()
                     .filter(|port| matches(&port.name, port.protocol.lowercase()));
-                for port in ports {
-                    for endpoint in &slice.endpoints {
-                        if (endpoint.ready || service.publish_not_ready)
-                            && let Ok(target) = base.prepend_label(endpoint_label(endpoint))
-                        {
-                            targets.push((target, port.port, vec![endpoint.address]));
-                        }
-                    }
+                let mut ports = ports.peekable();
+                if ports.peek().is_none() {
+                    continue;
                 }
+                let named = slice
+                    .endpoints
+                    .iter()
+                    .filter(|e| e.ready || service.publish_not_ready);
+                let named = named
+                    .filter_map(|e| Some((base.prepend_label(endpoint_label(e)).ok()?, e.address)));
+                let room = MAX_RECORDS - targets.len();
+                let named: Vec<_> = named.take(room).collect();
+                let all = ports.flat_map(|port| {
+                    named
+                        .iter()
+                        .map(|(target, ip)| (target.clone(), port.port, vec![*ip]))
+                });
+                targets.extend(all.take(room));
             }
         } else {
             let ports = service
                 .ports
                 .iter()
                 .filter(|port| matches(&port.name, port.protocol.lowercase()));
-            targets
-                .extend(ports.map(|port| (base.clone(), port.port, service.cluster_ips.clone())));
+            targets.extend(
+                ports
+                    .take(MAX_RECORDS)
+                    .map(|port| (base.clone(), port.port, service.cluster_ips.clone())),
+            );
         }
-        targets.truncate(MAX_RECORDS);
+
         // With two address families a pod is in two slices, and with two ports twice in each.
         let (mut ports, mut hosts) = (BTreeSet::new(), BTreeMap::<Name, Vec<IpAddr>>::new());
         for (target, port, ips) in targets {

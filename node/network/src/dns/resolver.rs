@@ -47,10 +47,6 @@ impl Resolver {
         self.fails.load(Relaxed) >= MAX_FAILS
     }
 
-    fn labels(&self) -> String {
-        format!(r#"proxy_name="forward",to="{}""#, self.address)
-    }
-
     pub(super) async fn ask(
         self: &Arc<Self>,
         query: &[u8],
@@ -60,8 +56,8 @@ impl Resolver {
         match self.exchange(query, transport, QUERY_TIMEOUT).await {
             Ok(response) => {
                 self.fails.store(0, Relaxed);
-                let labels = format!(r#"{},rcode="{}""#, self.labels(), code_label(&response));
-                Metric::ForwardDuration.observe(labels, begun.elapsed().as_secs_f64());
+                let labels = ["forward", &self.address.to_string(), code_label(&response)];
+                Metric::ForwardDuration.observe(&labels, begun.elapsed().as_secs_f64());
                 Some(response)
             }
             Err(error) => {
@@ -108,7 +104,7 @@ async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
             resolver.checking.store(false, Relaxed);
             return;
         }
-        Metric::HealthCheckFailures.count(resolver.labels());
+        Metric::HealthCheckFailures.count(&["forward", &resolver.address.to_string()]);
         if resolver.fails.fetch_add(1, Relaxed) == MAX_FAILS - 1 {
             tracing::warn!(resolver = %resolver.address, "upstream resolver does not respond; skipping it until it does");
         }

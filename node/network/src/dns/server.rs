@@ -10,7 +10,7 @@ use hickory_proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_proto::rr::Name;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
+
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -23,14 +23,15 @@ use super::resolver::{read_message, write_message};
 use super::response::{
     Chase, Cluster, Decision, MAX_UDP_BYTES, Transport, decide, encode, failure, fit, is_probe,
 };
+use super::slots::Slots;
 use super::socket::Sockets;
 use super::{DnsError, zone};
 use crate::services::ServiceState;
 
 /// The most queries that wait for the host's resolvers at a time; further ones are answered with a failure.
 const MAX_FORWARDED: usize = 1024;
-/// The most TCP connections at a time; further ones wait in the kernel.
-const MAX_CONNECTIONS: usize = 128;
+/// The most TCP connections at a time; further ones are closed.
+const MAX_CONNECTIONS: usize = 512;
 /// How long a TCP connection may be silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffer for one UDP query, in bytes.
@@ -48,7 +49,7 @@ pub(super) struct Server {
     custom: RwLock<Custom>,
     resolv_conf: ResolvConf,
     host: Forwarder,
-    forwarded: Arc<Semaphore>,
+    forwarded: Arc<Slots>,
     /// Queries that wait for resolvers, and TCP connections.
     tasks: TaskTracker,
 }
@@ -96,8 +97,8 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
         let response = match server.decide(&request.message) {
             Decision::Reply(reply) => request.encode(&reply),
             Decision::Silence => continue,
-            Decision::Forward { to, chase } => match server.forwarded.clone().try_acquire_owned() {
-                Ok(permit) => {
+            Decision::Forward { to, chase } => match server.forwarded.take(client.ip()) {
+                Some(permit) => {
                     let (server, socket) = (server.clone(), socket.clone());
                     server.tasks.clone().spawn(async move {
                         let response = server.forward(&request, to, chase).await;
@@ -106,8 +107,8 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
                     });
                     continue;
                 }
-                Err(_) => {
-                    Metric::ForwardRejects.count(String::new());
+                None => {
+                    Metric::ForwardRejects.count(&[]);
                     request.failure()
                 }
             },
@@ -125,13 +126,13 @@ async fn send(socket: &UdpSocket, bytes: Option<Vec<u8>>, client: std::net::Sock
 }
 
 async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
-    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let connections = Slots::new(MAX_CONNECTIONS);
     loop {
-        let Ok(permit) = connections.clone().acquire_owned().await else {
-            return;
-        };
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, client)) => {
+                let Some(permit) = connections.take(client.ip()) else {
+                    continue;
+                };
                 let server = server.clone();
                 server.tasks.clone().spawn(async move {
                     server.serve_connection(stream).await;
@@ -161,7 +162,7 @@ impl Server {
             own: settings.addresses,
             custom: RwLock::default(),
             host: Forwarder::host(),
-            forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
+            forwarded: Slots::new(MAX_FORWARDED),
             tasks: TaskTracker::new(),
         })
     }
@@ -277,18 +278,17 @@ impl Server {
         let (query, custom) = (request.message.queries.first(), self.custom.read());
         let block = query.and_then(|query| custom.block_of(query.name(), &self.zone));
         let zone = block.map_or_else(|| ".".to_owned(), |(zone, _)| zone.to_ascii());
-        let labels = format!("{SERVER},zone={zone:?}");
-        let sized = match request.transport {
-            Transport::Udp => format!(r#"{labels},proto="udp""#),
-            Transport::Tcp => format!(r#"{labels},proto="tcp""#),
+        let proto = match request.transport {
+            Transport::Udp => "udp",
+            Transport::Tcp => "tcp",
         };
-        let family = if self.address.is_ipv4() { 1 } else { 2 };
+        let family = if self.address.is_ipv4() { "1" } else { "2" };
         let kind = type_label(query.map(Query::query_type));
-        Metric::Requests.count(format!(r#"{sized},family="{family}",type="{kind}""#));
-        Metric::Responses.count(format!(r#"{labels},rcode="{}""#, code_label(&response)));
-        Metric::RequestSize.observe(sized.clone(), request.bytes.len() as f64);
-        Metric::ResponseSize.observe(sized, response.len() as f64);
-        Metric::RequestDuration.observe(labels, request.received.elapsed().as_secs_f64());
+        Metric::Requests.count(&[SERVER, &zone, proto, family, kind]);
+        Metric::Responses.count(&[SERVER, &zone, code_label(&response)]);
+        Metric::RequestSize.observe(&[SERVER, &zone, proto], request.bytes.len() as f64);
+        Metric::ResponseSize.observe(&[SERVER, &zone, proto], response.len() as f64);
+        Metric::RequestDuration.observe(&[SERVER, &zone], request.received.elapsed().as_secs_f64());
         Some(response)
     }
 }

@@ -104,7 +104,8 @@ struct Listener {
 
 impl Supervisor {
     /// Takes the sockets of the processes that a former agent left, or opens them. The addresses may become this node's later.
-    pub(crate) async fn open(config: DnsConfig) -> Result<Supervisor, DnsError> {
+    /// With `leave_port`, sockets at port 53 are replaced by others.
+    pub(crate) async fn open(config: DnsConfig, leave_port: bool) -> Result<Supervisor, DnsError> {
         let zone = zone(&config.cluster_domain)?;
         let (mut others, mut inherited) = (process::find(&config.agent_dir), Vec::new());
         for address in &config.addresses {
@@ -116,7 +117,14 @@ impl Supervisor {
                         .is_some()
                 })
                 .collect();
-            inherited.push((SocketAddr::new(*address, PORT), taken, former));
+            taken.take_if(|sockets| {
+                leave_port
+                    && sockets
+                        .ports()
+                        .is_ok_and(|(udp, tcp)| udp == PORT || tcp == PORT)
+            });
+            let port = if leave_port { 0 } else { PORT };
+            inherited.push((SocketAddr::new(*address, port), taken, former));
         }
         process::end(others).await;
         let mut listeners = Vec::new();

@@ -82,6 +82,8 @@ pub(crate) async fn save_table(family: IpFamily, table: &str) -> Result<String, 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RulePosition {
     First,
+    /// Behind so many rules.
+    Behind(usize),
     Last,
 }
 
@@ -180,9 +182,30 @@ impl<'a> Saved<'a> {
     }
 
     /// Whether a chain of others has a rule, given as table, chain and rule.
-    pub(crate) fn has(&self, [table, chain, rule]: [&str; 3]) -> bool {
+    pub(crate) fn has(&self, rule: [&str; 3]) -> bool {
+        self.position(rule).is_some()
+    }
+
+    /// How many rules come before it.
+    pub(crate) fn position(&self, [table, chain, rule]: [&str; 3]) -> Option<usize> {
         let mut found = self.rules(table, chain).iter();
-        found.any(|found| found.replace('"', "") == rule)
+        found.position(|found| found.replace('"', "") == rule)
+    }
+
+    /// How many rules of a chain of the table `filter` come before the first that drops or rejects all that is left, by itself or in the
+    /// chain that it jumps to. The kernel allows no loops.
+    pub(crate) fn catch_all(&self, chain: &str) -> Option<usize> {
+        self.rules("filter", chain)
+            .iter()
+            .position(|rule| match unconditional_target(rule) {
+                Some("DROP" | "REJECT") => true,
+                Some(other) => self.catch_all(other).is_some_and(|end| {
+                    !self.rules("filter", other)[..end]
+                        .iter()
+                        .any(|rule| rule.ends_with("-j RETURN"))
+                }),
+                None => false,
+            })
     }
 
     /// Whether a chain consists of these rules. Their number and targets are compared: iptables rewords the rest.
@@ -195,6 +218,21 @@ impl<'a> Saved<'a> {
     }
 }
 
+/// The target of a rule that matches every packet.
+fn unconditional_target(rule: &str) -> Option<&str> {
+    let rest = match rule.strip_prefix("-m comment --comment ") {
+        Some(quoted) if quoted.starts_with('"') => quoted[1..].split_once("\" ")?.1,
+        Some(word) => word.split_once(' ')?.1,
+        None => rule,
+    };
+    rest.strip_prefix("-j ")?.split(' ').next()
+}
+
+/// Whether the chain `INPUT` drops or rejects what no rule accepts. `saved` is the output of `iptables-save -t filter`.
+pub fn iptables_drops_input(saved: &str) -> bool {
+    saved.contains(":INPUT DROP") || Saved::parse(saved).catch_all("INPUT").is_some()
+}
+
 /// Puts a rule into a chain of others, unless it is there.
 pub(crate) async fn ensure(
     family: IpFamily,
@@ -204,11 +242,13 @@ pub(crate) async fn ensure(
     if has(family, rule).await? {
         return Ok(());
     }
-    let verb = match position {
-        RulePosition::First => "-I",
-        RulePosition::Last => "-A",
+    let [table, chain, text] = rule;
+    let (verb, text) = match position {
+        RulePosition::First => ("-I", text.to_owned()),
+        RulePosition::Behind(count) => ("-I", format!("{} {text}", count + 1)),
+        RulePosition::Last => ("-A", text.to_owned()),
     };
-    checked(change(family, verb, rule).await?).map(drop)
+    checked(change(family, verb, [table, chain, &text]).await?).map(drop)
 }
 
 /// Removes a rule from a chain of others, if it is there.

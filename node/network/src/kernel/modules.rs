@@ -7,7 +7,7 @@ use super::{netlink, nft};
 use crate::error::NetworkError;
 
 /// A module of the kernel, and rules that need it.
-const RULES: [(&str, &str); 5] = [
+const RULES: [(&str, &str); 7] = [
     (
         "nf_tables",
         "table bridge t { chain c { type filter hook prerouting priority 0; }; }",
@@ -16,6 +16,11 @@ const RULES: [(&str, &str); 5] = [
         "nft_ct",
         "table ip t { chain a { ct state invalid drop; }; }",
     ),
+    (
+        "nft_fib_ipv4",
+        "table ip t { chain e { fib daddr type local accept; }; }",
+    ),
+    ("nft_reject_ipv4", "table ip t { chain f { reject; }; }"),
     ("nft_nat", "table ip t { chain b { dnat to 192.0.2.1; }; }"),
     (
         "nft_masq",
@@ -29,12 +34,19 @@ const RULES: [(&str, &str); 5] = [
 
 /// The modules that the kernel neither has nor loads by itself.
 pub fn missing_modules() -> std::io::Result<Vec<&'static str>> {
+    in_new_namespace(try_all)?.map_err(std::io::Error::other)
+}
+
+/// Runs `work` in a network namespace that vanishes afterwards.
+pub(crate) fn in_new_namespace<F: Future<Output: Send + 'static>>(
+    work: impl FnOnce() -> F + Send + 'static,
+) -> std::io::Result<F::Output> {
     let probe = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(try_all()).map_err(std::io::Error::other)
+        Ok(runtime.block_on(work()))
     });
     probe
         .join()

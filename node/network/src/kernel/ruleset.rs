@@ -13,6 +13,10 @@ use sha2::{Digest, Sha256};
 /// How many digits of the hash of its rules a chain's name carries.
 const HASH_DIGITS: usize = 10;
 
+/// What a rule, a chain or a set counts in the limits for a namespace, where an element of a set counts 1. That is about the ratio of
+/// the memory that `nft` needs for them.
+pub(crate) const RULE_COST: usize = 8;
+
 /// A set or map. Its specification never changes under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Set {

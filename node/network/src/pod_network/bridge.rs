@@ -42,6 +42,22 @@ enum Repair {
     Hairpin(u32),
 }
 
+impl Repair {
+    fn describe(&self, observed: &Observed) -> String {
+        let name = |index: &u32| observed.link(*index).map_or("a device", |link| &link.name);
+        match self {
+            Repair::Mac => format!("set the MAC address of {BRIDGE}"),
+            Repair::Mtu(mtu) => format!("set the MTU of {BRIDGE} to {mtu}"),
+            Repair::Up(index) => format!("bring up {}", name(index)),
+            Repair::RemoveAddress(old) => format!("remove {} from {BRIDGE}", old.address),
+            Repair::AddAddress(new) => format!("add {} to {BRIDGE}", new.address),
+            Repair::Route { to, .. } => format!("route {to} to {BRIDGE}"),
+            Repair::Attach(index) => format!("attach {} to {BRIDGE}", name(index)),
+            Repair::Hairpin(index) => format!("turn on hairpin mode for {}", name(index)),
+        }
+    }
+}
+
 /// Brings up the bridge with its addresses, routes and ports. Gives the MTU for pods, which stays `last_mtu` while `pod_mtu` knows
 /// none.
 pub(super) async fn reconcile(
@@ -85,11 +101,14 @@ pub(super) async fn reconcile(
     let mut outcome = Ok(mtu);
     for repair in repairs(plan, mtu, bridge, &observed, &recorded) {
         match apply(handle, plan, bridge.index, &repair).await {
-            Ok(()) => tracing::info!(?repair, "changed the pod network"),
+            Ok(()) => tracing::info!(
+                change = repair.describe(&observed),
+                "changed the pod network"
+            ),
             // It went meanwhile, as a pod's device does; the kernel's notification starts another round.
             Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ENODEV => {}
             Err(error) => {
-                outcome = outcome.and(Err(step(format!("set up {BRIDGE} ({repair:?})"))(error)));
+                outcome = outcome.and(Err(step(repair.describe(&observed))(error)));
             }
         }
     }

@@ -17,8 +17,8 @@ const FILE_NAME: &str = "10-xebec.conflist";
 /// The network's name: host-local keeps its leases under it.
 const NETWORK_NAME: &str = "xebec";
 
-/// The configuration as text. Host ports and masquerade are not CNI's business here: the node has its own rules.
-pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
+/// The configuration without chained plugins. Host ports and masquerade are not CNI's business here: the node has its own rules.
+fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
     let subnets = plan.subnets.iter();
     let ranges = subnets
         .clone()
@@ -27,7 +27,7 @@ pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
         IpFamily::V4 => json!({"dst": "0.0.0.0/0"}),
         IpFamily::V6 => json!({"dst": "::/0"}),
     });
-    let list = json!({
+    json!({
         "cniVersion": "0.4.0",
         "name": NETWORK_NAME,
         "plugins": [{
@@ -45,8 +45,7 @@ pub(super) fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> String {
                 "routes": routes.collect::<Value>(),
             },
         }],
-    });
-    format!("{list:#}\n")
+    })
 }
 
 /// The configuration's file.
@@ -54,14 +53,26 @@ pub(super) fn path(agent_dir: &Path) -> PathBuf {
     cni_conf_dir(agent_dir).join(FILE_NAME)
 }
 
-/// Writes the file if it is not there already as it should be.
+/// Writes the file if it is not as it should be. Plugins that others have chained to ours stay, as the installers of Istio and Linkerd
+/// expect.
 pub(super) fn write(plan: &Plan, agent_dir: &Path, mtu: u32) -> Result<(), NetworkError> {
     let dir = cni_conf_dir(agent_dir);
     let path = path(agent_dir);
-    let text = render(plan, agent_dir, mtu);
-    if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
+    let old = std::fs::read(&path).unwrap_or_default();
+    let old: Value = serde_json::from_slice(&old).unwrap_or_default();
+    let mut list = render(plan, agent_dir, mtu);
+    let found = old["plugins"].as_array().into_iter().flatten();
+    let chained =
+        found.filter(|plugin| plugin["type"].as_str().is_some_and(|kind| kind != "bridge"));
+    list["plugins"] = [&list["plugins"][0]]
+        .into_iter()
+        .chain(chained)
+        .cloned()
+        .collect();
+    if list == old {
         return Ok(());
     }
+    let text = format!("{list:#}\n");
     // containerd reads the folder whenever it changes: it must never see half a file.
     let written = atomic_file::private_folder(&dir);
     let written = written.and_then(|()| atomic_file::write(&path, text, 0o644));

@@ -1,8 +1,9 @@
 //! Lets pods pass a firewall of the host that drops what it does not know, as Docker and ufw set it up.
 //!
-//! What our own tables accept can still be dropped in another's: there the pods' traffic must be accepted too. Our rules come last, so
-//! that those of the host's owner keep the first say. It must not know Services.
+//! What our own tables accept can still be dropped in another's: there the pods' traffic must be accepted too. Our rules come last, but
+//! before one that rejects everything, so that those of the host's owner keep the first say. It must not know Services.
 
+use cluster_settings::ports::PROBES as PROBE_PORT;
 use ipnet::IpNet;
 
 use super::BRIDGE;
@@ -10,7 +11,6 @@ use super::plan::Subnet;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::iptables::{self, RulePosition, Saved};
-use crate::routes::PROBE_PORT;
 
 /// From the host's chains to ours: table, chain, rule.
 const JUMPS: [[&str; 3]; 2] = [
@@ -70,10 +70,10 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
                 .first()
                 .is_none_or(|rule| saved.has(["filter", chain, rule]))
     };
-    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| saved.has(*jump)) {
+    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| is_reached(*jump, &saved)) {
         return Ok(());
     }
-    match apply(subnet).await {
+    match apply(subnet, &saved).await {
         Ok(()) => tracing::info!("added the rules for pods to the host's firewall"),
         Err(error) if text.contains(" DROP") || text.contains(" REJECT") => return Err(error),
         Err(error) => {
@@ -83,16 +83,40 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-async fn apply(subnet: &Subnet) -> Result<(), NetworkError> {
+fn is_reached(jump: [&str; 3], saved: &Saved<'_>) -> bool {
+    let end = saved.catch_all(jump[1]).unwrap_or(usize::MAX);
+    saved.position(jump).is_some_and(|position| position < end)
+}
+
+async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
     let mut text = String::from("*filter\n:XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n");
     for (chain, rules) in chains(subnet) {
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     }
     iptables::restore(subnet.family, &(text + "COMMIT\n")).await?;
-    for jump in JUMPS {
-        iptables::ensure(subnet.family, jump, RulePosition::Last).await?;
+    for jump in JUMPS.into_iter().filter(|jump| !is_reached(*jump, saved)) {
+        let position = saved
+            .catch_all(jump[1])
+            .map_or(RulePosition::Last, RulePosition::Behind);
+        iptables::remove(subnet.family, jump).await?;
+        iptables::ensure(subnet.family, jump, position).await?;
     }
     Ok(())
+}
+
+/// Creates the empty chain by which the images of kube-proxy and of CNI providers tell which kind of iptables the host uses. As the
+/// kubelet's, it stays until a reboot.
+pub(crate) async fn add_iptables_hint(families: &[IpFamily]) {
+    for family in families
+        .iter()
+        .filter(|family| iptables::is_installed(**family))
+    {
+        if let Err(error) =
+            iptables::restore(*family, "*mangle\n:KUBE-IPTABLES-HINT - [0:0]\nCOMMIT\n").await
+        {
+            tracing::warn!(%error, "failed to create the iptables chain KUBE-IPTABLES-HINT");
+        }
+    }
 }
 
 pub(super) async fn remove(family: IpFamily) -> Result<(), NetworkError> {

@@ -45,6 +45,7 @@ pub(super) struct Cluster {
     pub(super) state: Arc<State>,
     /// None if anything may have changed.
     pub(super) changes: Option<Changes>,
+    pub(super) aliases: Arc<crate::routes::NodeAliases>,
     node: String,
     /// The pods of this node.
     here: BTreeSet<Key>,
@@ -58,6 +59,7 @@ impl Cluster {
         let mut cluster = Cluster {
             state: state.clone(),
             changes: None,
+            aliases: Arc::default(),
             node: node.to_owned(),
             here: BTreeSet::new(),
             claims: HashMap::new(),
@@ -104,7 +106,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn remote_addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(super) fn remote_addresses(&self) -> impl ExactSizeIterator<Item = IpAddr> {
         self.claims.keys().copied()
     }
 

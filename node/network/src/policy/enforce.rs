@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::closed::ClosedPods;
 use super::cluster::{Cluster, Saved};
 use super::gate::PolicyGate;
 use super::owners::local_pods;
@@ -22,12 +23,14 @@ use super::plan::{Difference, Plan};
 use super::sandboxes::{self, Sandbox};
 use super::watch::Event;
 use super::{BRIDGE_TABLE, FILTER_TABLE, NAME, PolicyConfig};
+use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
 use crate::error::NetworkError;
-use crate::kernel::ruleset::{full, steps};
+use crate::kernel::ruleset::steps;
 use crate::kernel::table_watch::TableWatch;
 use crate::kernel::{conntrack, nft};
 use crate::report::{POLL_PERIOD, report};
+use crate::routes::NodeAliases;
 
 /// How long new pods wait for a broken stream, which may hide a new policy. Then they start under the policies that are known.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
@@ -41,6 +44,7 @@ pub(crate) struct Enforcer {
     checkpoint: Checkpoint,
     /// None until a master has responded.
     cluster: Mutex<Option<Cluster>>,
+    aliases: Mutex<Arc<NodeAliases>>,
 }
 
 /// Why the stream broke, and until when new pods wait for it.
@@ -53,6 +57,7 @@ impl Enforcer {
             gate,
             checkpoint: Checkpoint::new(agent_dir, "policies.json"),
             cluster: Mutex::default(),
+            aliases: Mutex::default(),
         }
     }
 
@@ -62,7 +67,12 @@ impl Enforcer {
     }
 
     /// Runs as long as `events` does.
-    pub(crate) async fn run(&self, mut events: BoxStream<'static, Event>, check: &Check) {
+    pub(crate) async fn run(
+        &self,
+        mut events: BoxStream<'static, Event>,
+        check: &Check,
+        agent: &dyn NodeAgent,
+    ) {
         let mut own = self.gate.own.subscribe();
         let mut kernel = Kernel::found().await;
         let mut outage = None;
@@ -82,6 +92,9 @@ impl Enforcer {
                 if is_due && !report(check, kernel.sync(difference, self)).await {
                     wake = Some(Instant::now() + POLL_PERIOD);
                 }
+                kernel
+                    .closed
+                    .report(kernel.plan.iter().flat_map(Plan::closed_pods), agent);
             }
             if wake.is_none() {
                 if !is_listed && !kernel.is_inherited {
@@ -89,6 +102,7 @@ impl Enforcer {
                 }
                 wake = self.admit(generation, &outage, check);
             }
+            let wake = wake.or(kernel.closed.retry_at);
             tokio::select! {
                 event = events.next() => {
                     let Some(event) = event else { return };
@@ -113,6 +127,7 @@ impl Enforcer {
                     updates.into_iter().for_each(|update| cluster.apply(update));
                 }
             }
+            Event::Nodes(aliases) => (*self.aliases.lock(), *outage) = (Arc::new(aliases), before),
             Event::Unsupported => drop(cluster.get_or_insert_with(|| self.saved())),
             Event::Failed(error) => {
                 let until = before.map_or(Instant::now() + RECONNECT_GRACE, |(_, until)| until);
@@ -130,6 +145,12 @@ impl Enforcer {
     fn plan(&self, kernel: &mut Kernel, generation: u64) -> Option<Difference> {
         let (mut listed, mut saved) = (self.cluster.lock(), None);
         let cluster = (listed.as_mut()).unwrap_or_else(|| saved.insert(self.saved()));
+        let (aliases, due) = (self.aliases.lock().clone(), kernel.closed.take_due());
+        cluster.changes.take_if(|_| cluster.aliases != aliases);
+        cluster.aliases = aliases;
+        if let Some(changes) = &mut cluster.changes {
+            changes.namespaces.extend(due);
+        }
         if cluster.state.policies.is_empty() {
             (kernel.sandboxes, cluster.changes) = (None, None);
             return None;
@@ -170,6 +191,7 @@ impl Enforcer {
 /// What is known of the kernel's tables.
 struct Kernel {
     plan: Option<Plan>,
+    closed: ClosedPods,
     /// The addresses whose tracked connections must end once the plan is applied.
     vacated: BTreeSet<IpAddr>,
     /// Whether the tables are exactly that plan; without one, whether they are absent.
@@ -192,6 +214,7 @@ impl Kernel {
         let bridge = nft::has_rules(BRIDGE_TABLE, "from-pods", "vmap").await;
         Kernel {
             plan: None,
+            closed: ClosedPods::default(),
             vacated: BTreeSet::new(),
             is_exact: !filter && !bridge,
             is_inherited: filter && bridge,
@@ -274,10 +297,7 @@ impl Kernel {
                 }
             }
         }
-        let whole = self.plan.as_ref().map(|plan| {
-            let (filter, bridge) = plan.tables(config);
-            full(FILTER_TABLE, &filter) + &full(BRIDGE_TABLE, bridge)
-        });
+        let whole = self.plan.as_ref().map(|plan| plan.replacement(config));
         self.apply(whole.into_iter()).await
     }
 

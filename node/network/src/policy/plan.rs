@@ -7,11 +7,14 @@ use std::net::IpAddr;
 
 use super::cluster::{Changes, Cluster};
 use super::owners::{LocalPods, Owners};
-use super::rules::{Counters, NamespaceRules, base};
+use super::rules::{Counters, MAX_COST, NamespaceRules, base};
 use super::sandboxes::Sandbox;
 use super::sets::Sets;
-use super::{PolicyConfig, binding};
-use crate::kernel::ruleset::{Edit, Ruleset};
+use super::{BRIDGE_TABLE, FILTER_TABLE, PolicyConfig, binding};
+use crate::kernel::ruleset::{Edit, Ruleset, full};
+
+/// So many sets of a namespace may each hold all pods of the cluster without counting towards [`MAX_COST`].
+const FREE_SETS: usize = 4;
 
 /// Both tables.
 #[derive(Debug, Default)]
@@ -68,6 +71,13 @@ impl Plan {
         let (filter, was_isolating) = (&mut difference.filter, !self.namespaces.is_empty());
         let addresses = Some(&changes.addresses).filter(|_| is_partial);
         self.sets.follow(owners, addresses, filter);
+        let grown = self
+            .namespaces
+            .iter()
+            .filter(|(_, rules)| !self.fits(rules, owners));
+        changes
+            .namespaces
+            .extend(grown.map(|(name, _)| name.clone()));
         if self.replace_rules(&changes.namespaces, owners, config, filter) {
             let all = self.namespaces.values();
             difference.counters = Some(all.flat_map(|rules| rules.counters.clone()).collect());
@@ -97,6 +107,27 @@ impl Plan {
         (filter, &self.bridge)
     }
 
+    /// One transaction that puts both tables in the place of whatever is there.
+    pub(super) fn replacement(&self, config: &PolicyConfig) -> String {
+        let (filter, bridge) = self.tables(config);
+        full(FILTER_TABLE, &filter) + &full(BRIDGE_TABLE, bridge)
+    }
+
+    /// The pods of this node that are cut off because the policies of their namespace are too large. Some come more than once.
+    pub(super) fn closed_pods(&self) -> impl Iterator<Item = &network_policy::Pod> {
+        let closed = self.namespaces.values().filter(|rules| rules.is_closed);
+        closed
+            .flat_map(|rules| &rules.isolated)
+            .filter_map(|(ip, _)| self.local.get(ip)?.pod.as_ref())
+    }
+
+    fn fits(&self, rules: &NamespaceRules, owners: Owners<'_>) -> bool {
+        let free = FREE_SETS * owners.cluster.remote_addresses().len();
+        MAX_COST
+            .checked_sub(rules.cost)
+            .is_some_and(|left| self.sets.fit(&rules.sets, left + free, owners))
+    }
+
     /// Says whether any of the namespaces has or had rules.
     fn replace_rules(
         &mut self,
@@ -108,7 +139,10 @@ impl Plan {
         let (mut former, mut has_rules) = (Vec::new(), false);
         for namespace in namespaces {
             former.extend(self.namespaces.remove(namespace));
-            if let Some(rules) = NamespaceRules::new(namespace, owners, config) {
+            if let Some(mut rules) = NamespaceRules::new(namespace, owners, config) {
+                if !self.fits(&rules, owners) {
+                    rules = rules.closed(config);
+                }
                 edit.after.extend(&rules.filter, |_| true);
                 for (name, set) in &rules.sets {
                     self.sets.hold(name, set, owners, edit);

@@ -14,24 +14,35 @@ pub(super) type Range = (u128, u128);
 pub(super) fn of_block(cidr: Cidr, except: &[Cidr]) -> Vec<Range> {
     let family = IpFamily::of(cidr.0.addr());
     let holes = except.iter().filter(|c| IpFamily::of(c.0.addr()) == family);
-    let mut left = vec![bounds(cidr.0)];
-    for (from, to) in holes.map(|hole| bounds(hole.0)) {
-        let cut = left.into_iter().flat_map(|(first, last)| {
-            let below = (first < from).then(|| (first, last.min(from - 1)));
-            let above = (last > to).then(|| (first.max(to + 1), last));
-            below.into_iter().chain(above)
-        });
-        left = cut.collect();
+    let ((first, last), mut left) = (bounds(cidr.0), Vec::new());
+    let mut next = Some(first);
+    for (from, to) in merged(holes.map(|hole| bounds(hole.0)).collect()) {
+        left.extend(
+            next.filter(|next| *next < from)
+                .map(|next| (next, last.min(from - 1))),
+        );
+        next = to.checked_add(1).map(|next| next.max(first));
     }
+    left.extend(next.map(|next| (next, last)));
+    left.retain(|(first, last)| first <= last);
     left
 }
 
-fn bounds(block: IpNet) -> Range {
-    let number = |address| match address {
+pub(super) fn number(address: IpAddr) -> u128 {
+    match address {
         IpAddr::V4(address) => u128::from(address.to_bits()),
         IpAddr::V6(address) => address.to_bits(),
-    };
+    }
+}
+
+fn bounds(block: IpNet) -> Range {
     (number(block.network()), number(block.broadcast()))
+}
+
+/// `ranges` are [`merged`].
+pub(super) fn contain(ranges: &[Range], number: u128) -> bool {
+    let next = ranges.get(ranges.partition_point(|(_, last)| *last < number));
+    next.is_some_and(|(first, _)| *first <= number)
 }
 
 /// The address that a bound of [`of_block`] stands for.
@@ -45,8 +56,8 @@ pub(super) fn address(family: IpFamily, number: u128) -> String {
     }
 }
 
-/// Their union as the right side of a match; none if it is empty.
-pub(super) fn text(mut ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
+/// Their union.
+pub(super) fn merged(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, kept| {
         let touches = next.0 <= kept.1.saturating_add(1);
@@ -55,10 +66,17 @@ pub(super) fn text(mut ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Opt
         }
         touches
     });
-    let each = ranges.into_iter().map(|(first, last)| match first == last {
-        true => show(first),
-        false => format!("{}-{}", show(first), show(last)),
-    });
+    ranges
+}
+
+/// Their union as the right side of a match; none if it is empty.
+pub(super) fn text(ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
+    let each = merged(ranges)
+        .into_iter()
+        .map(|(first, last)| match first == last {
+            true => show(first),
+            false => format!("{}-{}", show(first), show(last)),
+        });
     match each.collect::<Vec<_>>().as_slice() {
         [] => None,
         [one] => Some(one.clone()),

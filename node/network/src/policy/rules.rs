@@ -7,16 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
-use network_policy::{
-    Direction, Key, NamedPort, Peer, Pod, Policy, Port, Ports, Protocol, Rule, State,
-};
+use network_policy::{Direction, Key, NamedPort, Peer, Pod, Policy, Port, Ports, Protocol, Rule};
 
+use super::cluster::Cluster;
 use super::names::{hash, identifier, word};
 use super::owners::Owners;
 use super::sets::AddressSet;
 use super::{PolicyConfig, ranges};
 use crate::family::IpFamily;
-use crate::kernel::ruleset::Ruleset;
+use crate::kernel::ruleset::{RULE_COST, Ruleset};
 use crate::pod_network::BRIDGE;
 
 const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
@@ -24,6 +23,9 @@ const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 /// In the forward hook too, where `br_netfilter` shows it. What was routed has a lower hop limit.
 const NEIGHBOR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
+
+/// The most that the rules of one namespace may cost on a node; see [`RULE_COST`].
+pub(super) const MAX_COST: usize = 150_000;
 
 /// The policy and direction that each counter stands for.
 pub(super) type Counters = BTreeMap<String, (Key, Direction)>;
@@ -70,6 +72,10 @@ pub(super) struct NamespaceRules {
     pub(super) sets: BTreeMap<String, AddressSet>,
     pub(super) counters: Counters,
     pub(super) isolated: BTreeSet<(IpAddr, Direction)>,
+    /// Without the elements of `sets`. Beyond [`MAX_COST`] the rules are not complete.
+    pub(super) cost: usize,
+    /// Whether all traffic is denied in place of rules that would cost too much.
+    pub(super) is_closed: bool,
 }
 
 impl NamespaceRules {
@@ -79,7 +85,7 @@ impl NamespaceRules {
         let first = state.policies.range(Key::new(namespace, "")..).next();
         first.filter(|(key, _)| key.namespace == namespace)?;
         let mut builder = Builder {
-            state,
+            cluster: owners.cluster,
             config,
             chains: HashMap::new(),
             rules: NamespaceRules::default(),
@@ -90,12 +96,34 @@ impl NamespaceRules {
                 builder.isolate(*ip, local.pod.as_ref());
             }
         }
+        builder.rules.is_closed = state.is_over_budget(namespace);
         Some(builder.rules).filter(|rules| !rules.isolated.is_empty())
+    }
+
+    /// Denies everything to the same pods, in the directions in which they are isolated.
+    pub(super) fn closed(self, config: &PolicyConfig) -> Self {
+        let mut closed = NamespaceRules {
+            filter: base(config),
+            is_closed: true,
+            ..Self::default()
+        };
+        for (ip, direction) in self.isolated {
+            closed.dispatch(ip, direction, "drop".to_owned());
+        }
+        closed
+    }
+
+    fn dispatch(&mut self, ip: IpAddr, direction: Direction, verdict: String) {
+        let (family, filter) = (IpFamily::of(ip).nft(), &mut self.filter);
+        filter.element(&format!("{direction}-{family}"), ip.to_string(), verdict);
+        let hairpins = format!("hairpins-{family}");
+        filter.element(&hairpins, format!("{ip} . {ip}"), String::new());
+        self.isolated.insert((ip, direction));
     }
 }
 
 struct Builder<'a> {
-    state: &'a State,
+    cluster: &'a Cluster,
     config: &'a PolicyConfig,
     /// The chain and the counter of each policy so far.
     chains: HashMap<(&'a Key, Direction), (String, String)>,
@@ -104,7 +132,7 @@ struct Builder<'a> {
 
 impl<'a> Builder<'a> {
     fn isolate(&mut self, ip: IpAddr, pod: Option<&'a Pod>) {
-        let state = self.state;
+        let state = &*self.cluster.state;
         let policies: Option<Vec<_>> = pod.map(|pod| state.policies_of(pod).collect());
         for direction in DIRECTIONS {
             let verdict = match &policies {
@@ -115,11 +143,7 @@ impl<'a> Builder<'a> {
                 // Its labels are not known: any policy of its namespace may select it.
                 None => "drop".to_owned(),
             };
-            let (family, filter) = (IpFamily::of(ip).nft(), &mut self.rules.filter);
-            filter.element(&format!("{direction}-{family}"), ip.to_string(), verdict);
-            let hairpins = format!("hairpins-{family}");
-            filter.element(&hairpins, format!("{ip} . {ip}"), String::new());
-            self.rules.isolated.insert((ip, direction));
+            self.rules.dispatch(ip, direction, verdict);
         }
     }
 
@@ -127,6 +151,9 @@ impl<'a> Builder<'a> {
     fn pod_chain(&mut self, policies: &[&'a Policy], direction: Direction) -> Option<String> {
         let (mut jumps, mut counters) = (Vec::new(), Vec::new());
         for policy in policies.iter().filter(|p| p.rules(direction).is_some()) {
+            if self.rules.cost > MAX_COST {
+                return Some(String::new());
+            }
             let (chain, counter) = self.policy_chain(policy, direction);
             jumps.push(format!("jump {chain}"));
             counters.push(format!("counter name \"{counter}\""));
@@ -135,7 +162,10 @@ impl<'a> Builder<'a> {
             return None;
         }
         let rules = [jumps, counters, vec!["drop".to_owned()]].concat();
-        Some(self.rules.filter.chain(&format!("pod-{direction}"), rules))
+        let (cost, known) = (RULE_COST * rules.len(), self.rules.filter.chains.len());
+        let chain = self.rules.filter.chain(&format!("pod-{direction}"), rules);
+        self.rules.cost += cost * (self.rules.filter.chains.len() - known);
+        Some(chain)
     }
 
     fn policy_chain(&mut self, policy: &'a Policy, direction: Direction) -> (String, String) {
@@ -143,7 +173,12 @@ impl<'a> Builder<'a> {
             return names.clone();
         }
         let mut rules = Vec::new();
+        self.rules.cost += 2 * RULE_COST;
         for rule in policy.rules(direction).unwrap_or_default() {
+            if self.rules.cost > MAX_COST {
+                break;
+            }
+            let known = rules.len();
             for family in &self.config.families {
                 let peers = self.peers(rule, direction, *family);
                 let ports = self.ports(rule, direction, *family);
@@ -154,6 +189,10 @@ impl<'a> Builder<'a> {
             if direction == Direction::Egress {
                 rules.extend(self.cluster_dns(rule));
             }
+            let costs = rules[known..].iter().map(|text| {
+                RULE_COST * (1 + text.matches('{').count()) + text.matches(',').count()
+            });
+            self.rules.cost += costs.sum::<usize>();
         }
         let key = policy.key.to_string();
         let name = format!("{direction}-{}", identifier(&key));
@@ -167,24 +206,34 @@ impl<'a> Builder<'a> {
         names
     }
 
-    /// Matches, of which one must hold.
+    /// At most two matches, of which one must hold.
     fn peers(&mut self, rule: &Rule, direction: Direction, family: IpFamily) -> Vec<String> {
         let end = match direction {
             Direction::Ingress => format!("{} saddr", family.nft()),
             Direction::Egress => format!("{} daddr", family.nft()),
         };
-        let (mut matches, mut blocks) = (Vec::new(), Vec::new());
+        let (mut matches, mut blocks, mut selectors) = (Vec::new(), Vec::new(), BTreeSet::new());
         for peer in &rule.peers {
             match (peer, family) {
-                (Peer::Any, IpFamily::V4) => matches.push("meta nfproto ipv4".to_owned()),
-                (Peer::Any, IpFamily::V6) => matches.push("meta nfproto ipv6".to_owned()),
+                (Peer::Any, IpFamily::V4) => return vec!["meta nfproto ipv4".to_owned()],
+                (Peer::Any, IpFamily::V6) => return vec!["meta nfproto ipv6".to_owned()],
                 (Peer::Block { cidr, except }, _) if IpFamily::of(cidr.0.addr()) == family => {
                     blocks.extend(ranges::of_block(*cidr, except));
                 }
                 (Peer::Block { .. }, _) => {}
-                _ => {
-                    let set = self.set(AddressSet::Peers(family, peer.clone()));
-                    matches.push(format!("{end} @{set}"));
+                _ => selectors.extend([peer.clone()]),
+            }
+        }
+        if !selectors.is_empty() {
+            let set = self.set(AddressSet::Peers(family, selectors));
+            matches.push(format!("{end} @{set}"));
+        }
+        if direction == Direction::Ingress && !blocks.is_empty() {
+            // A block that has a node's address admits the node, whichever source its routes pick.
+            let named = ranges::merged(blocks.clone());
+            for (node, alias) in self.cluster.aliases.iter() {
+                if IpFamily::of(*node) == family && ranges::contain(&named, ranges::number(*node)) {
+                    blocks.push((ranges::number(*alias), ranges::number(*alias)));
                 }
             }
         }
@@ -196,11 +245,13 @@ impl<'a> Builder<'a> {
     /// Gives its name.
     fn set(&mut self, set: AddressSet) -> String {
         let name = set.name();
-        self.rules.sets.insert(name.clone(), set);
+        if self.rules.sets.insert(name.clone(), set).is_none() {
+            self.rules.cost += RULE_COST;
+        }
         name
     }
 
-    /// Matches, of which one must hold.
+    /// At most two matches for each protocol, of which one must hold.
     fn ports(&mut self, rule: &Rule, direction: Direction, family: IpFamily) -> Vec<String> {
         if rule.ports.is_empty() {
             return vec![String::new()];
@@ -208,16 +259,21 @@ impl<'a> Builder<'a> {
         let mut matches = Vec::new();
         for protocol in PROTOCOLS {
             let (word, mut numbers) = (word(protocol), Vec::new());
+            let (mut names, mut has_all) = (BTreeSet::new(), false);
             for port in rule.ports.iter().filter(|port| port.protocol == protocol) {
                 match &port.ports {
-                    Ports::All => matches.push(format!("meta l4proto {word}")),
+                    Ports::All => has_all = true,
                     Ports::Range(first, last) => numbers.push(((*first).into(), (*last).into())),
-                    Ports::Named(name) => {
-                        let set = AddressSet::Ports(family, direction, protocol, name.clone());
-                        let set = self.set(set);
-                        matches.push(format!("{} daddr . {word} dport @{set}", family.nft()));
-                    }
+                    Ports::Named(name) => names.extend([name.clone()]),
                 }
+            }
+            if has_all {
+                matches.push(format!("meta l4proto {word}"));
+                continue;
+            }
+            if !names.is_empty() {
+                let set = self.set(AddressSet::Ports(family, direction, protocol, names));
+                matches.push(format!("{} daddr . {word} dport @{set}", family.nft()));
             }
             let numbers = ranges::text(numbers, |number| number.to_string());
             matches.extend(numbers.map(|numbers| format!("{word} dport {numbers}")));
@@ -230,10 +286,10 @@ impl<'a> Builder<'a> {
     fn cluster_dns(&self, rule: &Rule) -> Vec<String> {
         let mut rules = Vec::new();
         for ip in &self.config.cluster_dns {
-            let pod = Pod::cluster_dns(vec![*ip]);
+            let pod = Pod::cluster_dns_at(*ip, &self.config.cluster_cidrs);
             let mut peers = rule.peers.iter();
             if rule.ports.is_empty() && rule.peers.contains(&Peer::Any)
-                || !peers.any(|peer| self.state.peer_selects(peer, &pod))
+                || !peers.any(|peer| self.cluster.state.peer_selects(peer, &pod))
             {
                 continue;
             }

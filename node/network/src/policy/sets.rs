@@ -1,13 +1,14 @@
 //! The sets of pods' addresses that rules refer to. Pure.
 //!
-//! All policies with one selector, or one port's name, share a set. A changed pod costs one match for each set in use.
+//! A rule has one set for all its selectors, and one for all its named ports of a protocol; rules with the same ones share it. A
+//! changed pod costs one match for each selector in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use network_policy::{Direction, Peer, Pod, Protocol};
 
-use super::names::{hash, identifier, word};
+use super::names::{hash, word};
 use super::owners::Owners;
 use crate::family::IpFamily;
 use crate::kernel::ruleset::{Edit, Ruleset};
@@ -15,10 +16,10 @@ use crate::kernel::ruleset::{Edit, Ruleset};
 /// What a set holds.
 #[derive(Debug, Clone)]
 pub(super) enum AddressSet {
-    /// The addresses of the pods that a selector matches.
-    Peers(IpFamily, Peer),
-    /// The addresses and numbers of a named port: of this node's pods for ingress, of all for egress.
-    Ports(IpFamily, Direction, Protocol, String),
+    /// The addresses of the pods that any of the selectors matches.
+    Peers(IpFamily, BTreeSet<Peer>),
+    /// The addresses and numbers of named ports: of this node's pods for ingress, of all for egress.
+    Ports(IpFamily, Direction, Protocol, BTreeSet<String>),
 }
 
 /// An address, with the number of a named port.
@@ -32,7 +33,10 @@ impl AddressSet {
             }
             Self::Ports(family, direction, protocol, port) => {
                 let (ip, word) = (family.nft(), word(*protocol));
-                format!("ports-{direction}-{ip}-{word}-{}", identifier(port))
+                format!(
+                    "ports-{direction}-{ip}-{word}-{}",
+                    hash(&format!("{port:?}"))
+                )
             }
         }
     }
@@ -54,14 +58,21 @@ impl AddressSet {
     fn collect(&self, ip: IpAddr, pod: &Pod, owners: Owners<'_>, to: &mut BTreeSet<Element>) {
         match self {
             Self::Peers(family, _) | Self::Ports(family, ..) if *family != IpFamily::of(ip) => {}
-            Self::Peers(_, peer) => {
-                if owners.cluster.state.peer_selects(peer, pod) {
+            Self::Peers(_, peers) => {
+                if peers
+                    .iter()
+                    .any(|peer| owners.cluster.state.peer_selects(peer, pod))
+                {
                     to.insert((ip, None));
                 }
             }
             Self::Ports(_, Direction::Ingress, ..) if !owners.local.contains_key(&ip) => {}
-            Self::Ports(_, _, protocol, name) => {
-                to.extend(pod.ports_named(name, *protocol).map(|n| (ip, Some(n))));
+            Self::Ports(_, _, protocol, names) => {
+                let named = pod
+                    .ports
+                    .iter()
+                    .filter(|port| port.protocol == *protocol && names.contains(&port.name));
+                to.extend(named.map(|named| (ip, Some(named.port))));
             }
         }
     }
@@ -70,18 +81,24 @@ impl AddressSet {
         let state = &owners.cluster.state;
         let mut candidates: Vec<IpAddr> = owners.local.keys().copied().collect();
         match self {
-            Self::Peers(_, peer) => {
-                let namespaces: Vec<&String> = match peer {
-                    Peer::Pods { namespace, .. } => vec![namespace],
-                    Peer::Namespaces { namespaces, .. } => {
-                        let all = state.namespaces.values();
-                        let matching = all.filter(|one| namespaces.matches(&one.labels));
-                        matching.map(|one| &one.name).collect()
+            Self::Peers(_, peers) => {
+                let mut names = BTreeSet::new();
+                for peer in peers {
+                    match peer {
+                        Peer::Pods { namespace, .. } => names.extend([namespace]),
+                        Peer::Namespaces { namespaces, .. } => {
+                            let matching = state
+                                .namespaces
+                                .values()
+                                .filter(|one| namespaces.matches(&one.labels));
+                            names.extend(matching.map(|one| &one.name));
+                        }
+                        Peer::Any | Peer::Block { .. } => {}
                     }
-                    Peer::Any | Peer::Block { .. } => Vec::new(),
-                };
-                let pods = namespaces.into_iter().flat_map(|name| state.pods_in(name));
-                let pods = pods.filter(|pod| state.peer_selects(peer, pod));
+                }
+                let pods = names.into_iter().flat_map(|name| state.pods_in(name));
+                let pods =
+                    pods.filter(|pod| peers.iter().any(|peer| state.peer_selects(peer, pod)));
                 candidates.extend(pods.flat_map(|pod| &pod.ips));
             }
             Self::Ports(_, Direction::Ingress, ..) => {}
@@ -146,6 +163,20 @@ impl Sets {
                 elements.extend(new);
             }
         }
+    }
+
+    /// Whether these sets have at most `limit` elements together. It keeps none that it has to fill for that.
+    pub(super) fn fit(
+        &self,
+        sets: &BTreeMap<String, AddressSet>,
+        limit: usize,
+        owners: Owners<'_>,
+    ) -> bool {
+        let mut sizes = sets.iter().map(|(name, set)| match self.0.get(name) {
+            Some(filled) => filled.elements.len(),
+            None => set.elements(owners).len(),
+        });
+        sizes.try_fold(limit, usize::checked_sub).is_some()
     }
 
     /// Counts a user. The first one creates the set.

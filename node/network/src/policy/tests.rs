@@ -2,6 +2,7 @@
 
 mod guards;
 mod lifecycle;
+mod limits;
 mod model;
 mod plan;
 mod speed;
@@ -201,6 +202,7 @@ impl Node {
         let config = PolicyConfig {
             node_name: format!("node-{}", self.index),
             families: vec![IpFamily::V4, IpFamily::V6],
+            cluster_cidrs: Vec::new(),
             cluster_dns: ["10.43.0.10", "fd43::a"]
                 .map(|ip| ip.parse().expect("an address"))
                 .into(),
@@ -211,7 +213,11 @@ impl Node {
         let ((events, stream), health) = (unbounded(), health::Health::default());
         let (check, stopped) = (health.check("network-policy", ""), stop.clone());
         let thread = spawn(&self.host.net, move || async move {
-            let run = stopped.run_until_cancelled(enforcer.run(stream.boxed(), &check));
+            let run = stopped.run_until_cancelled(enforcer.run(
+                stream.boxed(),
+                &check,
+                &testbed::NoAgent,
+            ));
             tokio::join!(run, enforcer.keep_saved(&stopped));
         });
         Agent {

@@ -20,6 +20,8 @@ pub(crate) enum Event {
     /// Replaces all that was known, and is at least as new.
     Snapshot(State),
     Changes(Vec<Update>),
+    /// From the watch of Nodes.
+    Nodes(crate::routes::NodeAliases),
     /// The master is of a version that does not serve policies.
     Unsupported,
     /// What is known may be stale until the next snapshot.

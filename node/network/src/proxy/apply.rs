@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{interval, sleep, sleep_until};
 
+use super::budget::{Budget, MAX_COST};
 use super::firewall::{Rules, Watch, remove_other_families};
-use super::plan::{HealthCheck, Plan};
+use super::plan::{HealthCheck, NodeState, Plan};
 use super::service_health::HealthChecks;
 use super::startup::Startup;
 use super::udp::UdpFrontends;
-use super::{ProxyConfig, ProxyInputs, metrics};
+use super::{ProxyConfig, ProxyInputs, addresses, metrics};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
-use crate::services::{Key, ServiceState};
+use crate::services::Key;
 
 /// The first delay after a refused transaction; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -44,8 +45,10 @@ pub(crate) async fn run(
     let mut start = Startup::new(inputs.saved.take(), watch.has_rules(first.family()).await);
     let mut proxy = Proxy {
         kernels: configs.into_iter().map(Kernel::new).collect(),
-        listed_zone: None,
+        addresses: addresses::reachable(),
+        ..Proxy::default()
     };
+    let mut address_timer = interval(POLL_PERIOD);
     let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone());
     let (mut retry, mut next_restore) = (FIRST_RETRY, tokio::time::Instant::now());
     loop {
@@ -89,15 +92,19 @@ pub(crate) async fn run(
             Ok(()) = inputs.host_ports.changed() => {}
             Ok(()) = inputs.node.changed() => {}
             () = watch.changed() => {}
+            now = addresses::changed(&proxy.addresses, &inputs.services, &mut address_timer) => proxy.addresses = now,
         }
     }
 }
 
 /// The proxy in all families.
+#[derive(Default)]
 struct Proxy {
     kernels: Vec<Kernel>,
-    /// The node's zone when all listed Services were last planned.
-    listed_zone: Option<String>,
+    addresses: BTreeSet<IpAddr>,
+    budget: Budget,
+    /// What the listed Services were last planned with.
+    planned: Option<NodeState>,
 }
 
 impl Proxy {
@@ -119,19 +126,46 @@ impl Proxy {
         let known = inputs.host_ports.borrow_and_update().clone();
         let dns: Vec<IpAddr> = configs().filter_map(|config| config.cluster_dns).collect();
         let host_ports = start.host_ports(&known, &dns);
-        let zone = inputs.node.borrow_and_update().zone.clone();
-        let plans = |state: &ServiceState, scope: Option<BTreeSet<Key>>| {
-            configs()
-                .map(|config| Plan::new(state, scope.as_ref(), config, &zone, &host_ports))
-                .collect()
+        let node = inputs.node.borrow_and_update().clone();
+        let changed = inputs
+            .services
+            .take_changed()
+            .filter(|_| self.planned.is_some());
+        let listed = inputs.services.state();
+        let state = if synced {
+            &*listed
+        } else {
+            start.services(&known)?
         };
-        if !synced {
-            return Some(plans(start.services(&known)?, None));
+        let first = configs().next()?;
+        let mut own = NodeState {
+            zone: node.zone,
+            ..NodeState::default()
+        };
+        if first.services {
+            own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);
+            own.addresses
+                .extend(self.addresses.iter().filter(|_| !node.excluded));
         }
-        let same_zone = self.listed_zone.as_ref() == Some(&zone);
-        let changed = inputs.services.take_changed().filter(|_| same_zone);
-        let plans = plans(&inputs.services.state(), changed);
-        self.listed_zone = Some(zone);
+        let before = self.planned.take().unwrap_or_default();
+        for service in state
+            .some_services(Some(&(&own.rejected - &before.rejected)))
+            .into_iter()
+            .filter(|_| synced)
+        {
+            let message = format!(
+                "The Service is not served: with it, the large Services of its namespace need more than {MAX_COST} entries on a node. \
+                 Each port needs one for each address, source range and endpoint: use fewer of them"
+            );
+            inputs
+                .agent
+                .record_warning(service.reference(), "ServiceTooLarge", message);
+        }
+        let scope = changed.filter(|_| own == before);
+        let plans = configs()
+            .map(|config| Plan::new(state, scope.as_ref(), config, &own, &host_ports))
+            .collect();
+        self.planned = synced.then_some(own);
         Some(plans)
     }
 
@@ -206,7 +240,7 @@ impl Kernel {
 
 async fn clear_flows(family: IpFamily, before: UdpFrontends, now: UdpFrontends) {
     let forget = move || {
-        let own = own_addresses();
+        let own = addresses::all().collect();
         delete_udp_flows(family, |flow| {
             now.is_stale(&before, &own, flow.destination, flow.endpoint)
         })
@@ -219,14 +253,4 @@ async fn clear_flows(family: IpFamily, before: UdpFrontends, now: UdpFrontends) 
         }
         Err(error) => tracing::error!(%error, "conntrack cleanup task failed"),
     }
-}
-
-fn own_addresses() -> BTreeSet<IpAddr> {
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    all.filter_map(|interface| {
-        let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::from(a.ip())))
-    })
-    .collect()
 }

@@ -87,7 +87,7 @@ impl Testbed {
                 .lock()
                 .take()
                 .unwrap_or_else(|| Kernel::new(config.clone()));
-            let plan = Plan::new(&state, None, &config, "", &host_ports);
+            let plan = Plan::new(&state, None, &config, &Default::default(), &host_ports);
             let applied = current.sync_rules(plan).await;
             applied.expect("rules are accepted");
             *kernel.lock() = Some(current);
@@ -535,7 +535,13 @@ fn one_mode_clears_away_the_other() {
         }
         let left = testbed.node.block_on(move || async move {
             let config = config(other);
-            let plan = Plan::new(&ServiceState::default(), None, &config, "", &[]);
+            let plan = Plan::new(
+                &ServiceState::default(),
+                None,
+                &config,
+                &Default::default(),
+                &[],
+            );
             let applied = Kernel::new(config).sync_rules(plan).await;
             applied.expect("rules are accepted");
             let chains = crate::kernel::iptables::save(IpFamily::V4)

@@ -3,7 +3,7 @@
 //! It must not know rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -13,6 +13,20 @@ use super::udp::UdpFrontends;
 use super::{HostPort, ProxyConfig};
 use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
+
+/// The ports of LoadBalancer Services that are served at 127.0.0.1 too. Others there belong to the host's own programs, such as its
+/// resolver and the container runtime.
+const LOCALHOST_PORTS: [u16; 2] = [80, 443];
+
+/// What a plan depends on besides Services and host ports. When it changes, all Services are planned again.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct NodeState {
+    pub(super) zone: String,
+    /// Where this node serves LoadBalancer Services that have no address of their own.
+    pub(super) addresses: BTreeSet<IpAddr>,
+    /// The Services that are too large to get rules.
+    pub(super) rejected: BTreeSet<Key>,
+}
 
 /// What the proxy does for all Services, or for some.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,33 +56,61 @@ pub(super) struct HealthCheck {
 }
 
 impl Plan {
-    /// The plan of the Services in `scope`, or of all. The same input gives the same plan. `zone` is the node's.
+    /// The plan of the Services in `scope`, or of all. The same input gives the same plan.
     pub(super) fn new(
         state: &ServiceState,
         scope: Option<&BTreeSet<Key>>,
         config: &ProxyConfig,
-        zone: &str,
+        own: &NodeState,
         host_ports: &[HostPort],
     ) -> Plan {
         let (node, family) = (config.node_name.as_str(), config.family());
-        let here = NodeTopology { node, zone, family };
-        let host_ports = host_ports.iter().filter(|port| port.is_in(family));
+        let here = NodeTopology {
+            node,
+            zone: &own.zone,
+            family,
+        };
+        // The redirects of the cluster DNS end while its Service selects pods.
+        let replaced_dns = config.cluster_dns.filter(|ip| {
+            state
+                .service_of_cluster_ip(*ip)
+                .is_some_and(|s| s.has_selector)
+        });
+        let host_ports = host_ports
+            .iter()
+            .filter(|port| port.is_in(family) && Some(port.pod_ip) != replaced_dns);
         let mut plan = Plan {
             host_ports: host_ports.cloned().collect(),
             scope: scope.cloned(),
             ..Plan::default()
         };
-        let services: Vec<_> = match scope {
-            Some(keys) => keys
-                .iter()
-                .filter_map(|key| state.service(&key.0, &key.1))
-                .collect(),
-            None => state.services().collect(),
-        };
-        for service in services.into_iter().filter(|s| is_proxied(s, config)) {
-            let service = in_family(service, config);
+        let services = state.some_services(scope).into_iter();
+        for service in
+            services.filter(|s| is_proxied(s, config) && !own.rejected.contains(&s.key()))
+        {
+            let service = in_family(service, config, own);
+            let mut unbalanced = None;
             let ports = service.ports.iter().map(|port| PlannedPort {
-                service: service.clone(),
+                service: match &service.granted_ports {
+                    Some(granted) if !granted.contains(&(port.protocol, port.port)) => unbalanced
+                        .get_or_insert_with(|| with_balancer_ips(&service, Vec::new()))
+                        .clone(),
+                    _ if service.at_node_addresses
+                        && family == IpFamily::V4
+                        && LOCALHOST_PORTS.contains(&port.port)
+                        && !own.addresses.is_empty() =>
+                    {
+                        with_balancer_ips(
+                            &service,
+                            [
+                                &service.load_balancer_ips[..],
+                                &[Ipv4Addr::LOCALHOST.into()],
+                            ]
+                            .concat(),
+                        )
+                    }
+                    _ => service.clone(),
+                },
                 port: port.clone(),
                 endpoints: endpoints(state, &service, port, here),
             });
@@ -138,8 +180,19 @@ fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
+fn with_balancer_ips(service: &ServiceInfo, load_balancer_ips: Vec<IpAddr>) -> Arc<ServiceInfo> {
+    Arc::new(ServiceInfo {
+        load_balancer_ips,
+        ..service.clone()
+    })
+}
+
 /// A Service as one family sees it. As with kube-proxy, source ranges restrict their own family only.
-fn in_family(service: &Arc<ServiceInfo>, config: &ProxyConfig) -> Arc<ServiceInfo> {
+fn in_family(
+    service: &Arc<ServiceInfo>,
+    config: &ProxyConfig,
+    own: &NodeState,
+) -> Arc<ServiceInfo> {
     let ours = |ip: &IpAddr| IpFamily::of(*ip) == config.family();
     let mut seen = ServiceInfo::clone(service);
     seen.cluster_ips.retain(ours);
@@ -156,6 +209,21 @@ fn in_family(service: &Arc<ServiceInfo>, config: &ProxyConfig) -> Arc<ServiceInf
         .is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip)))
     {
         ranges.extend(seen.load_balancer_ips.iter().copied().map(IpNet::from));
+    }
+    if seen.at_node_addresses {
+        // The bridge, the tunnels and the cluster DNS have addresses of this node too.
+        let is_inside = |ip: &IpAddr| {
+            config
+                .service_cidr
+                .iter()
+                .chain([&config.cluster_cidr])
+                .any(|cidr| cidr.contains(ip))
+        };
+        let further = own
+            .addresses
+            .iter()
+            .filter(|ip| ours(ip) && !is_inside(ip) && !service.load_balancer_ips.contains(ip));
+        seen.load_balancer_ips.extend(further);
     }
     if seen == **service {
         service.clone()

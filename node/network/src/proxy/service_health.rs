@@ -80,7 +80,13 @@ impl HealthChecks {
                     );
                     tracing::warn!("{message}");
                     let reason = "FailedToStartServiceHealthcheck";
-                    self.agent.record_service_warning(key, reason, message);
+                    let service = crate::agent::reference(
+                        "Service",
+                        namespace,
+                        name,
+                        &format!("{namespace}/{name}"),
+                    );
+                    self.agent.record_warning(service, reason, message);
                 }
             }
         }

@@ -48,6 +48,10 @@ impl Device<'_> {
                 change = change.address(mac.to_vec());
             }
             let changed = handle.link().set(change.build()).execute().await;
+            if matches!(&changed, Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EADDRINUSE)
+            {
+                return Err(NetworkError::TunnelPortInUse(name));
+            }
             changed.map_err(step(format!("bring up {name}")))?;
             *observed = Observed::read(handle).await?;
         }

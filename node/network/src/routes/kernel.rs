@@ -5,14 +5,17 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::nodes::{NodeNetwork, one_per_family};
-use super::plan::{Findings, PROTOCOL, Path, Plan, Source, Underlay, others, usable_mtu};
+use super::plan::{
+    Findings, PROTOCOL, Path, Plan, Source, UNREACHABLE_METRIC, Underlay, clear_text_changes,
+    others, usable_mtu,
+};
 use super::probe::{self, Targets};
 use super::wireguard::{self, WireGuard};
-use super::{Nodes, Published, RoutesConfig, vxlan};
+use super::{Nodes, Published, RoutesConfig, conflicts, rules, vxlan};
 use crate::config::Backend;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
@@ -43,7 +46,7 @@ impl Reconciler<'_> {
         Ok(Reconciler {
             config,
             handle: connect()?,
-            guard: TableWatch::new(&[vxlan::TABLE])?,
+            guard: TableWatch::new(&[rules::TABLE])?,
             guard_due: true,
             wireguard: None,
             own: Vec::new(),
@@ -54,14 +57,19 @@ impl Reconciler<'_> {
         })
     }
 
-    /// A step that fails, or a node that cannot be reached, does not hold up the others.
+    /// A step that fails, or a node that cannot be reached, does not hold up the others. The result has only failures that no
+    /// other node can cause; the rest are in the plan.
     pub(super) async fn round(
         &mut self,
         nodes: &Nodes,
         source: Source,
         findings: &Findings,
     ) -> Result<(), NetworkError> {
-        let guard = self.guard().await;
+        let mut observed = Observed::read(&self.handle).await?;
+        let encrypted = self
+            .change_routes(clear_text_changes(self.config, &observed))
+            .await;
+        let guard = encrypted.and(self.guard().await);
         let mut underlay = Underlay::new();
         let addresses: Vec<_> = others(nodes, self.config)
             .flat_map(|(.., all)| all)
@@ -73,28 +81,40 @@ impl Reconciler<'_> {
                     .map(|route| (address, route)),
             );
         }
-        let mut observed = Observed::read(&self.handle).await?;
         let own = nodes.get(&self.config.node_name);
         self.own = own.map(NodeNetwork::pod_cidrs).unwrap_or_default();
         self.plan = Plan::new(self.config, nodes, &underlay, &observed);
         let mut outcome = self.plan.problem.take().map_or(Ok(()), Err);
         outcome = self.annotate(&observed).and(outcome);
+        let mut of_peers = conflicts::find(self.config, nodes, &observed).map_or(Ok(()), Err);
         for family in FAMILIES {
-            outcome = outcome.and(self.vxlan(family, &mut observed, source, findings).await);
+            // A device is first needed when a peer joins or falls silent.
+            of_peers = of_peers.and(self.vxlan(family, &mut observed, source, findings).await);
         }
         let tunnels = FAMILIES
             .iter()
             .filter_map(|family| observed.named(vxlan::device(*family)));
         self.tunnels = tunnels.map(|link| link.index).collect();
         outcome = outcome.and(self.wireguard(&mut observed, source, findings).await);
-        let (stale, missing) = self.plan.changes(findings, &observed, source);
+        let routed = self
+            .change_routes(self.plan.changes(findings, &observed, source))
+            .await;
+        self.plan.unreachable = self.plan.unreachable.take().or(of_peers.and(routed).err());
+        outcome.and(guard)
+    }
+
+    async fn change_routes(
+        &self,
+        (stale, missing): (Vec<Route>, Vec<Route>),
+    ) -> Result<(), NetworkError> {
+        let mut outcome = Ok(());
         for route in stale {
             remove_route(&self.handle, route).await;
         }
         for route in missing {
             outcome = outcome.and(add_route(&self.handle, route).await);
         }
-        outcome.and(guard)
+        outcome
     }
 
     pub(super) fn targets(&self) -> Targets {
@@ -106,10 +126,6 @@ impl Reconciler<'_> {
             own: self.own.clone(),
             peers: peers.cloned().collect(),
         }
-    }
-
-    fn may_use_vxlan(&self) -> bool {
-        matches!(self.config.backend, Backend::Auto | Backend::Vxlan)
     }
 
     fn annotate(&mut self, observed: &Observed) -> Result<(), NetworkError> {
@@ -144,6 +160,14 @@ impl Reconciler<'_> {
             )
         });
         if found.is_empty() {
+            // A network manager removes the addresses of a link that has lost its carrier.
+            if observed
+                .named(name)
+                .is_some_and(|link| link.up && !link.carrier)
+            {
+                self.plan.unreachable = Some(NetworkError::NoCarrier(name.clone()));
+                return Ok(());
+            }
             return Err(NetworkError::NoInterface(name.clone()));
         }
         annotations.addresses = one_per_family(found.iter().map(IpNet::addr), |ip| *ip);
@@ -155,10 +179,9 @@ impl Reconciler<'_> {
         if !self.guard_due {
             return Ok(());
         }
-        if self.may_use_vxlan() {
-            nft::apply(vxlan::TABLE, &vxlan::guard(&self.config.cluster_cidrs)).await?;
-        } else {
-            remove_guard().await?;
+        match self.config.backend {
+            Backend::None => remove_guard().await?,
+            _ => nft::apply(rules::TABLE, &rules::render(self.config)).await?,
         }
         self.guard_due = self.guard.take() > 1;
         Ok(())
@@ -173,7 +196,7 @@ impl Reconciler<'_> {
         findings: &Findings,
     ) -> Result<(), NetworkError> {
         let name = vxlan::device(family);
-        if !self.may_use_vxlan() {
+        if !self.config.may_use_vxlan() {
             return remove_device(&self.handle, observed, name).await;
         }
         let mtu = self.plan.devices(findings).get(name).copied();
@@ -224,6 +247,28 @@ impl Reconciler<'_> {
     }
 }
 
+/// Loads the rules and makes the tunnel device that the backend cannot do without, in the caller's network namespace.
+pub(crate) async fn trial(config: &RoutesConfig) -> Result<(), NetworkError> {
+    let (handle, mut observed) = (connect()?, Observed::default());
+    nft::apply(rules::TABLE, &rules::render(config)).await?;
+    let (own, mtu) = (&config.cluster_cidrs, super::plan::MIN_IPV6_MTU);
+    match config.backend {
+        Backend::Vxlan => vxlan::desired(IpFamily::V4, own, mtu)
+            .ensure(&handle, &mut observed)
+            .await
+            .map(drop),
+        Backend::WireGuard => {
+            wireguard::desired(own, mtu)
+                .ensure(&handle, &mut observed)
+                .await?;
+            wireguard::wg(&["show", wireguard::DEVICE], "")
+                .await
+                .map(drop)
+        }
+        Backend::Auto | Backend::Routes | Backend::None => Ok(()),
+    }
+}
+
 /// Removes the routes to all other nodes, the tunnel devices and their rules.
 pub(crate) async fn remove(handle: &Handle) -> Result<(), NetworkError> {
     let observed = Observed::read(handle).await?;
@@ -245,7 +290,7 @@ pub(crate) async fn remove(handle: &Handle) -> Result<(), NetworkError> {
 }
 
 async fn remove_guard() -> Result<(), NetworkError> {
-    match nft::apply(vxlan::TABLE, &vxlan::guard(&[])).await {
+    match nft::apply(rules::TABLE, &rules::deletion()).await {
         Err(NetworkError::NotInstalled { .. }) => Ok(()),
         removed => removed,
     }
@@ -273,7 +318,11 @@ async fn add_route(handle: &Handle, route: Route) -> Result<(), NetworkError> {
             .execute()
             .await
     };
-    let by = via.map_or(wireguard::DEVICE.to_owned(), |via| via.to_string());
+    let by = match (via, route.metric) {
+        (Some(via), _) => via.to_string(),
+        (None, UNREACHABLE_METRIC) => "unreachable".to_owned(),
+        (None, _) => wireguard::DEVICE.to_owned(),
+    };
     added.await.map_err(step(format!("route {to} via {by}")))?;
     tracing::info!(%to, via = by, mtu, "added the route to a node's pods");
     Ok(())
@@ -292,6 +341,12 @@ fn message(route: Route) -> Result<RouteMessage, rtnetlink::Error> {
     let message = RouteMessageBuilder::<IpAddr>::new()
         .destination_prefix(route.to.network(), route.to.prefix_len());
     let mut message = message.map_err(invalid)?.protocol(PROTOCOL);
+    if route.metric == UNREACHABLE_METRIC {
+        return Ok(message
+            .kind(RouteType::Unreachable)
+            .priority(route.metric)
+            .build());
+    }
     if let Some(via) = route.via {
         message = message.gateway(via).map_err(invalid)?;
     }

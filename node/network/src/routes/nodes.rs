@@ -78,6 +78,32 @@ impl NodeNetwork {
     }
 }
 
+/// Pairs of a node's InternalIP and another address that the node itself sends from.
+pub(crate) type NodeAliases = Vec<(IpAddr, IpAddr)>;
+
+/// A node calls Services from the address of its bridge, and sends into a tunnel from the address of that device. One that answers no
+/// probes may have given these to pods.
+pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
+    let mut aliases = Vec::new();
+    for node in nodes
+        .values()
+        .filter(|node| node.annotations.answers_probes)
+    {
+        for own in once(&node.address).chain(&node.other_addresses) {
+            let family = crate::IpFamily::of(*own);
+            let of_pods = family
+                .cidr(&node.pod_cidrs())
+                .map(|cidr| [cidr.network(), super::probe::address(cidr)]);
+            let others = of_pods
+                .into_iter()
+                .flatten()
+                .chain(family.address(&node.annotations.addresses));
+            aliases.extend(others.map(|alias| (*own, alias)));
+        }
+    }
+    aliases
+}
+
 /// The first of each family, IPv4 first.
 pub(super) fn one_per_family<T>(all: impl Iterator<Item = T>, ip: fn(&T) -> IpAddr) -> Vec<T> {
     let mut all: Vec<T> = all.collect();

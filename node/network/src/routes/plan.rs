@@ -18,6 +18,8 @@ use crate::kernel::netlink::{Link, Observed, Route};
 
 /// Marks routes as ours in the kernel's table; no routing daemon has this number.
 pub(super) const PROTOCOL: RouteProtocol = RouteProtocol::Other(88);
+/// The metric of the routes that reject pods' packets for which there is no other route, and by which those are known.
+pub(super) const UNREACHABLE_METRIC: u32 = 8888;
 /// IPv6 allows no less, and a device with less loses its IPv6 routes.
 pub(super) const MIN_IPV6_MTU: u32 = 1280;
 
@@ -130,9 +132,9 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) peers: Vec<Peer>,
-    /// What on this node keeps it from others.
+    /// What on this node keeps it from others, and cannot be another machine's doing. It makes the node NotReady.
     pub(super) problem: Option<NetworkError>,
-    /// A node that cannot be reached, by no fault of this one.
+    /// Why some node cannot be reached. A peer's power cut can take a link's carrier, and with it its addresses and routes.
     pub(super) unreachable: Option<NetworkError>,
 }
 
@@ -246,23 +248,17 @@ impl Plan {
     ) {
         // A device that is down has no routes: that with this node's address is the likely one.
         let link = route.map_or(own, |route| observed.link(route.device?));
-        let no_route = || NetworkError::NoRoute {
-            node: name.to_owned(),
-            address,
-        };
-        let has_routes = |link: &Link| {
-            let mut all = observed.routes.iter();
-            all.any(|r| r.device == Some(link.index) && r.to.addr().is_ipv4() == address.is_ipv4())
-        };
         match (link, route) {
             (Some(link), _) if !link.up => {
                 self.problem = Some(NetworkError::LinkDown(link.name.clone()))
             }
             (Some(link), _) if !link.carrier => {
-                self.problem = Some(NetworkError::NoCarrier(link.name.clone()))
+                self.unreachable = Some(NetworkError::NoCarrier(link.name.clone()))
             }
-            (Some(link), None) if has_routes(link) => self.unreachable = Some(no_route()),
-            (_, None) => self.problem = Some(no_route()),
+            (_, None) => {
+                let node = name.to_owned();
+                self.unreachable = Some(NetworkError::NoRoute { node, address });
+            }
             _ => {}
         }
     }
@@ -297,7 +293,10 @@ impl Plan {
         observed: &Observed,
         source: Source,
     ) -> (Vec<Route>, Vec<Route>) {
-        let found = observed.routes.iter().filter(|r| r.protocol == PROTOCOL);
+        let found = observed
+            .routes
+            .iter()
+            .filter(|r| r.protocol == PROTOCOL && r.metric != UNREACHABLE_METRIC);
         let found: BTreeMap<IpNet, Route> = found.map(|route| (route.to, *route)).collect();
         let routes = |peer| routes(peer, findings, observed).unwrap_or_default();
         let mut desired: Vec<Route> = self.peers.iter().flat_map(routes).collect();
@@ -321,6 +320,43 @@ impl Plan {
         });
         (found.values().filter(is_stale).copied().collect(), desired)
     }
+}
+
+/// The routes to remove and to add so that, with WireGuard, pods' packets leave by no other device: neither by a route of a former
+/// backend nor by the default route, whatever else fails.
+pub(super) fn clear_text_changes(
+    config: &RoutesConfig,
+    observed: &Observed,
+) -> (Vec<Route>, Vec<Route>) {
+    let encrypts = config.backend == Backend::WireGuard;
+    let tunnel = observed.named(wireguard::DEVICE).map(|link| link.index);
+    let ours = || {
+        observed
+            .routes
+            .iter()
+            .copied()
+            .filter(|route| route.protocol == PROTOCOL)
+    };
+    let stale = ours().filter(|route| match route.metric {
+        UNREACHABLE_METRIC => !encrypts,
+        _ => encrypts && route.device != tunnel,
+    });
+    let cidrs = config
+        .cluster_cidrs
+        .iter()
+        .map(IpNet::trunc)
+        .filter(|_| encrypts);
+    let missing = cidrs
+        .filter(|to| !ours().any(|route| (route.to, route.metric) == (*to, UNREACHABLE_METRIC)));
+    let route = |to| Route {
+        to,
+        via: None,
+        device: None,
+        protocol: PROTOCOL,
+        metric: UNREACHABLE_METRIC,
+        mtu: None,
+    };
+    (stale.collect(), missing.map(route).collect())
 }
 
 /// `routed` are its addresses with the kernel's route to each, the InternalIPs first.
@@ -394,7 +430,7 @@ fn peer(
 fn routes(peer: &Peer, findings: &Findings, observed: &Observed) -> Option<Vec<Route>> {
     let chosen = peer.chosen(findings)?;
     let tunnel = match chosen.path.device() {
-        Some(name) => Some(observed.named(name)?),
+        Some(name) => Some(observed.named(name).filter(|link| link.up)?),
         None => None,
     };
     let found = findings

@@ -26,7 +26,10 @@ use crate::error::NetworkError;
 use crate::family::IpFamily;
 
 /// The UDP port of probes and their answers.
-pub(crate) const PORT: u16 = 8473;
+pub(crate) const PORT: u16 = cluster_settings::ports::PROBES;
+/// Source ports are random, from this one up. Each packet is then a new flow, as a pod's connection is: a stateful firewall must not
+/// take it for the reply to one of the other node.
+const FIRST_SOURCE_PORT: u16 = 0xc000;
 /// The time between two checks of a node in a small cluster.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
 /// In a larger one, a node checks one other in this time.
@@ -96,8 +99,9 @@ impl Message {
             .unwrap_or(u16::MAX)
             .max(header_bytes + 8 + MESSAGE_BYTES as u16);
         let (length, port) = ((total - header_bytes).to_be_bytes(), PORT.to_be_bytes());
+        let source = FIRST_SOURCE_PORT | RandomState::new().hash_one(self.nonce) as u16;
         let mut udp = [
-            &port[..],
+            &source.to_be_bytes()[..],
             &port,
             &length,
             &[0, 0],

@@ -2,6 +2,7 @@
 //!
 //! Each is a patch of its own keys, so the heartbeat's conditions are never touched.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Node;
@@ -14,13 +15,17 @@ use tokio::sync::watch;
 use tokio::time::{Duration, sleep, timeout};
 
 use super::nodes::one_per_family;
-use super::plan::{Findings, Path, Peer, State};
+use super::plan::{Findings, Path, Peer, Plan, State};
 use super::{probe, vxlan, wireguard};
+use crate::error::NetworkError;
+use crate::report::fix;
 
 const BACKEND: &str = "xebec.io/network-backend";
 const PROBES: &str = "xebec.io/network-probes";
 const ADDRESSES: &str = "xebec.io/network-addresses";
 const PUBLIC_KEY: &str = "xebec.io/wireguard-public-key";
+const ANNOUNCED: &str = "xebec.io/announced-addresses";
+const SERVED: &str = "xebec.io/load-balancer-addresses";
 const CONDITION: &str = "PodNetworkDegraded";
 /// How many nodes the condition names.
 const MAX_NAMED: usize = 5;
@@ -66,10 +71,40 @@ impl Annotations {
     }
 }
 
+/// What the load balancer controller needs to know.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Balancing {
+    /// The pool addresses that this node holds.
+    pub(crate) announced: BTreeSet<IpAddr>,
+    /// Whether it serves Services also at those of its addresses that their status does not list.
+    pub(crate) at_all_addresses: bool,
+}
+
+impl Balancing {
+    fn of(node: &Node) -> Balancing {
+        let get = |key| node.metadata.annotations.as_ref()?.get(key);
+        let announced = get(ANNOUNCED).into_iter().flat_map(|all| all.split(','));
+        Balancing {
+            announced: announced.filter_map(|a| a.parse().ok()).collect(),
+            at_all_addresses: get(SERVED).is_some(),
+        }
+    }
+
+    fn add_to(&self, patch: &mut Value) {
+        let annotations = &mut patch["metadata"]["annotations"];
+        let announced = cluster_settings::joined(&self.announced);
+        annotations[ANNOUNCED] = json!((!announced.is_empty()).then_some(announced));
+        annotations[SERVED] = json!(self.at_all_addresses.then_some("all"));
+    }
+}
+
 /// This node's part of its object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Published {
     pub(super) annotations: Annotations,
+    balancing: Balancing,
+    /// The nodes whose pods this one does not reach. They are not written to the object.
+    pub(crate) silent_nodes: BTreeSet<String>,
     /// The message of the condition while it is true.
     pub(super) broken: Option<String>,
     /// Whether every path has a verdict. Until then, as after a restart, the condition is not cleared.
@@ -83,6 +118,8 @@ impl Published {
         let condition = conditions.find(|c| c.type_ == CONDITION && c.status == "True");
         Published {
             annotations: Annotations::of(node),
+            balancing: Balancing::of(node),
+            silent_nodes: BTreeSet::new(),
             broken: condition.map(|c| c.message.clone().unwrap_or_default()),
             is_settled: true,
         }
@@ -110,8 +147,22 @@ impl Published {
     }
 }
 
+/// The message of the condition, while it is true.
+pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
+    // Every node lacks its key for a moment when it joins.
+    let error = plan
+        .unreachable
+        .as_ref()
+        .filter(|error| !matches!(error, NetworkError::NoPublicKey(_)));
+    let cause = error.map(|error| match fix(error) {
+        Some(fix) => format!("{error}. Fix: {fix}"),
+        None => error.to_string(),
+    });
+    cause.or_else(|| broken_paths(&plan.peers, findings))
+}
+
 /// Names the Ready nodes that answer on no path, with what was tried. A node that is down has a condition of its own.
-pub(super) fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
+fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
     let is_broken = |peer: &&Peer| {
         let finding = findings.get(&peer.name);
         peer.is_ready && peer.is_probed && finding.is_some_and(|f| f.state == State::Broken)
@@ -149,6 +200,7 @@ pub(crate) async fn publish(
     client: kube::Client,
     name: &str,
     mut desired: watch::Receiver<Option<Published>>,
+    mut balancing: watch::Receiver<Balancing>,
     mut stored: watch::Receiver<Option<Published>>,
 ) {
     let nodes = Api::<Node>::all(client);
@@ -156,7 +208,8 @@ pub(crate) async fn publish(
     loop {
         let own = desired.borrow_and_update().clone();
         let both = own.zip(stored.borrow_and_update().clone());
-        if let Some((own, found)) = both {
+        if let Some((mut own, found)) = both {
+            own.balancing = balancing.borrow_and_update().clone();
             let outcome = timeout(REQUEST_TIMEOUT, write(&nodes, name, &own, &found)).await;
             if !matches!(outcome, Ok(Ok(_))) {
                 tracing::warn!(
@@ -174,6 +227,7 @@ pub(crate) async fn publish(
         }
         tokio::select! {
             Ok(()) = desired.changed() => {}
+            Ok(()) = balancing.changed() => {}
             Ok(()) = stored.changed() => {}
             else => return,
         }
@@ -189,12 +243,13 @@ async fn write(
 ) -> kube::Result<bool> {
     let params = PatchParams::default();
     let (differ, condition) = (
-        own.annotations != stored.annotations,
+        own.annotations != stored.annotations || own.balancing != stored.balancing,
         own.condition_patch(stored),
     );
     if differ {
-        let patch = Patch::Merge(own.annotations.patch());
-        nodes.patch(name, &params, &patch).await?;
+        let mut patch = own.annotations.patch();
+        own.balancing.add_to(&mut patch);
+        nodes.patch(name, &params, &Patch::Merge(patch)).await?;
     }
     if let Some(patch) = &condition {
         nodes

@@ -99,10 +99,13 @@ fn the_kernel_follows_nodes_and_links() {
     assert_eq!(shown(), "10.42.1.0/24 192.0.2.2 uplink\n");
 
     other.ip("link set eth0 down");
-    assert_eq!(listed(&[a, near]), "the device uplink has no carrier");
+    assert_eq!(listed(&[a, near]), "peer: the device uplink has no carrier");
     other.ip("link set eth0 up");
     node.ip("route flush dev uplink");
-    assert_eq!(listed(&[a, near]), "no route to the node near at 192.0.2.2");
+    assert_eq!(
+        listed(&[a, near]),
+        "peer: no route to the node near at 192.0.2.2"
+    );
     node.ip("link set uplink down");
     assert_eq!(listed(&[a, near]), "the device uplink is down");
     assert_eq!(listed(&[a]), "", "a node alone needs no link");

@@ -1,10 +1,10 @@
-//! The VXLAN devices, one for each family of the nodes' addresses, and the rules that keep pods from sending to them.
+//! The VXLAN devices, one for each family of the nodes' addresses.
 //!
 //! Nothing is learned from packets: a peer's MAC address follows from the network of its pods, and the forwarding entry says
 //! at which node's address it is. The device speaks the port that Linux gives VXLAN by itself. It must not know routes.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
+
 use std::net::{IpAddr, Ipv6Addr};
 
 use futures::TryStreamExt;
@@ -20,11 +20,9 @@ use super::plan::Peer;
 use crate::family::IpFamily;
 
 /// Which virtual network the packets belong to.
-const VNI: u8 = 88;
+pub(super) const VNI: u8 = 88;
 /// The UDP port that all nodes listen on.
-pub(super) const PORT: u16 = 8472;
-/// The table of [`guard`].
-pub(super) const TABLE: &str = "xebec-tunnel";
+pub(super) const PORT: u16 = cluster_settings::ports::VXLAN;
 
 /// The device for nodes' addresses of a family. Either carries pods' packets of both.
 pub(super) fn device(underlay: IpFamily) -> &'static str {
@@ -117,35 +115,6 @@ pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_>
         mtu,
         own,
     }
-}
-
-/// Replaces the table, or only removes it if there are no `cluster_cidrs`. A pod that could send our VXLAN packets to a node, masqueraded
-/// as its own node, could put any address inside. They are known by the VNI, which covers every address of every node.
-pub(super) fn guard(cluster_cidrs: &[IpNet]) -> String {
-    let mut text = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
-    if cluster_cidrs.is_empty() {
-        return text;
-    }
-    let ours = format!("udp dport {PORT} @th,96,24 {VNI}");
-    let (mut input, mut forward) = (format!("{ours} iifname \"xebec*\" drop\n"), String::new());
-    for cidr in cluster_cidrs {
-        let ip = IpFamily::of(cidr.addr()).nft();
-        let _ = writeln!(
-            input,
-            "{ours} {ip} saddr {cidr} drop\n{ours} {ip} daddr {cidr} drop"
-        );
-        // Between pods they may pass: a cluster may run inside this one.
-        let _ = writeln!(
-            forward,
-            "{ours} {ip} daddr {cidr} accept\n{ours} {ip} saddr {cidr} drop"
-        );
-    }
-    let _ = writeln!(
-        text,
-        "table inet {TABLE} {{\nchain input {{\ntype filter hook input priority filter; policy accept;\n{input}}}\n\
-         chain forward {{\ntype filter hook forward priority filter; policy accept;\n{forward}{ours} iifname \"xebec*\" drop\n}}\n}}"
-    );
-    text
 }
 
 /// A permanent neighbour or FDB entry: a MAC address, and the peer's end of the tunnel or the peer node's own address.

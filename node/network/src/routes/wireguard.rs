@@ -22,7 +22,7 @@ use crate::kernel::program::{complaint, feed};
 
 pub(super) const DEVICE: &str = "xebec-wg";
 /// The UDP port that all nodes listen on.
-pub(super) const PORT: u16 = 51820;
+pub(super) const PORT: u16 = cluster_settings::ports::WIREGUARD;
 /// IPv6, UDP and WireGuard headers, in bytes: an endpoint may change its family.
 pub(super) const OVERHEAD: u32 = 40 + 8 + 32;
 /// How long an endpoint is tried before the node's next address. The kernel repeats a handshake every 5 s.
@@ -52,7 +52,7 @@ pub(super) fn desired(own: &[IpNet], mtu: u32) -> Device<'_> {
     }
 }
 
-async fn wg(arguments: &[&str], input: &str) -> Result<String, NetworkError> {
+pub(super) async fn wg(arguments: &[&str], input: &str) -> Result<String, NetworkError> {
     let program = node_io::find_program("wg").ok_or(NetworkError::NotInstalled {
         program: "wg",
         package: "wireguard-tools",

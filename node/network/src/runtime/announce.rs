@@ -17,6 +17,9 @@ impl Shared {
             saved: saved.map(|saved| saved.services.to_state()),
             node: network.local_node.clone(),
             agent: network.agent.clone(),
+            health: network.health.clone(),
+            routes: self.published.subscribe(),
+            balancing: self.balancing.clone(),
         };
         Ok(announce::run(pool).await?)
     }

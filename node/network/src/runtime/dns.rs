@@ -35,16 +35,26 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
         cluster_domain: config.cluster_domain.clone(),
         agent_dir: config.agent_dir.clone(),
     };
-    let dns = Supervisor::open(config).await?;
-    network.agent.set_dns_redirects(redirects(&dns));
     let sources = Sources {
         client: network.client.clone(),
         services: &network.services,
         saved: &|| Some(shared.saved_services.load::<Saved>()?.services),
         check: shared.check("dns", FIX),
     };
-    dns.run(&sources).await;
-    Ok(())
+    let (config, sources) = (&config, &sources);
+    let serve = |leave_port| async move {
+        let dns = Supervisor::open(config.clone(), leave_port).await?;
+        network.agent.set_dns_redirects(redirects(&dns));
+        dns.run(sources).await;
+        Ok(())
+    };
+    // A DNS server in a pod with `hostNetwork` listens on all addresses, which it cannot while one of them has the port in use.
+    tokio::select! {
+        biased;
+        () = network.agent.host_network_port_declared(PORT) => {}
+        ended = serve(false) => return ended,
+    }
+    serve(true).await
 }
 
 /// What leads questions to the cluster DNS where another program has its port, as a DNS server for the local network does.

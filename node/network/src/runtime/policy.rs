@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, stream};
 use tokio_util::task::TaskTracker;
 
 use super::{KERNEL_FIX, Shared, TASK_FIX, TaskResult, supervise};
-use crate::policy::{self, Enforcer};
+use crate::policy::{self, Enforcer, Event};
+use crate::routes::aliases;
 
 const TASK: &str = "network-policy-task";
 
@@ -34,8 +36,21 @@ pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
 }
 
 async fn enforce(shared: Arc<Shared>, enforcer: Arc<Enforcer>) -> TaskResult {
-    let events = policy::watch(shared.network.client.clone());
+    let mut nodes = shared.nodes.subscribe();
+    let known = nodes
+        .borrow_and_update()
+        .clone()
+        .or_else(|| shared.saved_nodes.load());
+    let changes = stream::unfold(nodes, |mut nodes| async {
+        nodes.changed().await.ok()?;
+        let now = aliases(nodes.borrow_and_update().as_ref()?);
+        Some((now, nodes))
+    });
+    let nodes = stream::iter(known.as_ref().map(aliases))
+        .chain(changes)
+        .map(Event::Nodes);
+    let events = stream::select(nodes, policy::watch(shared.network.client.clone())).boxed();
     let check = shared.check("network-policy", KERNEL_FIX);
-    enforcer.run(events, &check).await;
+    enforcer.run(events, &check, &*shared.network.agent).await;
     Ok(())
 }

@@ -16,7 +16,13 @@ impl Shared {
         let (stored, seen) = watch::channel(None);
         tokio::join!(
             routes::watch_nodes(client.clone(), name, &self.nodes, &stored),
-            routes::publish(client.clone(), name, self.published.subscribe(), seen),
+            routes::publish(
+                client.clone(),
+                name,
+                self.published.subscribe(),
+                self.balancing.subscribe(),
+                seen
+            ),
         );
         Ok(())
     }

@@ -2,6 +2,7 @@
 //!
 //! They are stored in a checkpoint: a new field needs a default. Pure. It must not know where the objects come from.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -30,13 +31,38 @@ struct Condition {
 }
 
 impl ServiceStatus {
-    fn has_pool_address(&self) -> bool {
+    /// Whether the built-in load balancer serves the Service in this way.
+    fn is_served_at(&self, reason: &str) -> bool {
         self.conditions.iter().flatten().any(|c| {
-            c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == "PoolAddress"
+            c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason
         })
+    }
+
+    fn granted_ports(&self) -> Option<BTreeSet<(Protocol, u16)>> {
+        let listed = self
+            .load_balancer
+            .as_ref()?
+            .ingress
+            .as_ref()?
+            .first()?
+            .ports
+            .as_ref()?;
+        let granted = listed.iter().filter(|port| port.error.is_none());
+        let granted = granted.filter_map(|port| {
+            Some((
+                Protocol::parse(Some(&port.protocol))?,
+                port_number(port.port),
+            ))
+        });
+        (self.is_served_at(POOL_ADDRESS) || self.is_served_at(NODE_ADDRESSES))
+            .then(|| granted.collect())
     }
 }
 
+const POOL_ADDRESS: &str = "PoolAddress";
+const NODE_ADDRESSES: &str = "NodeAddresses";
+/// Counts where `spec.loadBalancerSourceRanges` is empty.
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Ties an EndpointSlice to its Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The proxy ignores an EndpointSlice with this label.
@@ -108,6 +134,15 @@ pub struct ServiceInfo {
     pub ports: Vec<ServicePort>,
     pub external_ips: Vec<IpAddr>,
     pub load_balancer_ips: Vec<IpAddr>,
+    /// The ports that the built-in load balancer has given it at those addresses; `None` for all. A port that was just added to the spec
+    /// may be another Service's.
+    #[serde(default)]
+    pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
+    /// Whether nodes serve those ports at all their addresses.
+    #[serde(default)]
+    pub at_node_addresses: bool,
+    #[serde(default)]
+    pub uid: String,
     #[serde(with = "crate::as_text")]
     pub source_ranges: Vec<IpNet>,
     pub affinity: Option<Affinity>,
@@ -227,18 +262,19 @@ impl ServiceInfo {
             ports: compact(spec.ports.iter().flatten().filter_map(service_port)),
             external_ips: addresses(spec.external_ips.iter().flatten()),
             load_balancer_ips,
-            source_ranges: spec
-                .load_balancer_source_ranges
-                .iter()
-                .flatten()
-                .filter_map(|range| range.trim().parse().ok())
-                .collect(),
+            granted_ports: service
+                .status
+                .as_ref()
+                .and_then(ServiceStatus::granted_ports),
+            at_node_addresses: is_at_node_addresses(service),
+            uid: metadata.uid.clone().unwrap_or_default(),
+            source_ranges: source_ranges(service),
             affinity,
             internal_local: local(&spec.internal_traffic_policy),
             external_local,
             publish_not_ready: spec.publish_not_ready_addresses.unwrap_or(false),
             health_check_node_port: health_check.map_or(0, port_number),
-            pool_address: service.status.iter().any(ServiceStatus::has_pool_address),
+            pool_address: service.status.iter().any(|s| s.is_served_at(POOL_ADDRESS)),
             has_selector: spec.selector.as_ref().is_some_and(|s| !s.is_empty()),
             proxied: !labels.is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)),
         })
@@ -247,6 +283,40 @@ impl ServiceInfo {
     pub fn key(&self) -> Key {
         (self.namespace.clone(), self.name.clone())
     }
+}
+
+fn is_at_node_addresses(service: &Service) -> bool {
+    let is_granted = |status: &ServiceStatus| {
+        status.is_served_at(NODE_ADDRESSES) && status.granted_ports().is_some()
+    };
+    service
+        .spec
+        .load_balancer_ip
+        .as_deref()
+        .is_none_or(str::is_empty)
+        && service.status.as_ref().is_some_and(is_granted)
+}
+
+/// Upstream: `GetLoadBalancerSourceRanges` in `staging/src/k8s.io/cloud-provider/service/helpers`.
+fn source_ranges(service: &Service) -> Vec<IpNet> {
+    let field = service
+        .spec
+        .load_balancer_source_ranges
+        .as_deref()
+        .unwrap_or_default();
+    let annotations = service
+        .metadata
+        .annotations
+        .as_ref()
+        .filter(|_| field.is_empty());
+    let annotation = annotations.and_then(|all| all.get(SOURCE_RANGES_ANNOTATION));
+    let ranges = field
+        .iter()
+        .chain(annotation)
+        .flat_map(|text| text.split(','));
+    ranges
+        .filter_map(|range| range.trim().parse().ok())
+        .collect()
 }
 
 fn service_port(port: &k8s_openapi::api::core::v1::ServicePort) -> Option<ServicePort> {

@@ -2,7 +2,7 @@
 //!
 //! Pure: reduced objects in, state out.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -100,6 +100,17 @@ impl ServiceState {
 
     pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceInfo>> {
         self.services.values()
+    }
+
+    /// Those with these keys, or all.
+    pub(crate) fn some_services(&self, keys: Option<&BTreeSet<Key>>) -> Vec<&Arc<ServiceInfo>> {
+        match keys {
+            Some(keys) => keys
+                .iter()
+                .filter_map(|key| self.services.get(key))
+                .collect(),
+            None => self.services().collect(),
+        }
     }
 
     pub(crate) fn service(&self, namespace: &str, name: &str) -> Option<&Arc<ServiceInfo>> {

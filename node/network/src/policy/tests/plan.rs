@@ -59,6 +59,7 @@ fn edits_lead_to_the_tables_of_a_new_plan() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4, IpFamily::V6],
+        cluster_cidrs: Vec::new(),
         cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
         cni_results: Some("unused".into()),
     };

@@ -24,7 +24,7 @@ fn check(
     let mut state = ServiceState::default();
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
         rules_of(
-            &Plan::new(state, None, &config(), "", host_ports),
+            &Plan::new(state, None, &config(), &Default::default(), host_ports),
             &config(),
         )
     };

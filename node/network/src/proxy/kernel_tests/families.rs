@@ -135,7 +135,13 @@ impl DualStack {
     fn sync(&mut self, name: &str) {
         let scope: BTreeSet<Key> = [("ns".to_owned(), name.to_owned())].into();
         for (config, mut kernel) in std::mem::take(&mut self.kernels) {
-            let plan = Plan::new(&self.state, Some(&scope), &config, "", &self.host_ports);
+            let plan = Plan::new(
+                &self.state,
+                Some(&scope),
+                &config,
+                &Default::default(),
+                &self.host_ports,
+            );
             let kernel = self.bed.node.block_on(|| async move {
                 kernel.sync_rules(plan).await.expect("rules are accepted");
                 kernel
@@ -365,7 +371,7 @@ fn changes_add_up_to_the_whole_table() {
         "{ nft list table ip xebec; nft list table ip6 xebec; } | tr -s ',{}\\t ' '\\n' | sort";
     let changed = node.bed.node.sh(show);
     for (config, _) in std::mem::take(&mut node.kernels) {
-        let plan = Plan::new(&node.state, None, &config, "", &[]);
+        let plan = Plan::new(&node.state, None, &config, &Default::default(), &[]);
         let whole = node
             .bed
             .node

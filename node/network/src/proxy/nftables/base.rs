@@ -15,6 +15,8 @@ pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
     masquerading(&mut set, config);
     if config.services {
         rejection(&mut set, config);
+    } else if let Some(dns) = config.cluster_dns {
+        untracked_dns(&mut set, dns);
     }
     set
 }
@@ -133,4 +135,19 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
         let jump = rules(["ct state new jump no-endpoints".to_owned()]);
         set.hook(&format!("filter-{hook}"), &specification, jump);
     }
+}
+
+/// kube-proxy's mode nftables drops a host's new connections to addresses of the service CIDR that it does not serve, such as that of
+/// the cluster DNS. What is not tracked is never new. Redirected queries need tracking; the agent's probes are not among them.
+fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
+    let (ip, loopback) = (IpFamily::of(dns).nft(), IpFamily::of(dns).loopback());
+    let untracked = [
+        format!("{ip} daddr {dns} {ip} daddr . {ip} daddr != @hairpins notrack"),
+        format!("{ip} daddr {dns} {ip} saddr {loopback} notrack"),
+    ];
+    set.hook(
+        "raw-output",
+        "type filter hook output priority raw; policy accept;",
+        rules(untracked),
+    );
 }

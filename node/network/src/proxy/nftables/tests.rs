@@ -42,7 +42,7 @@ fn check(
 ) {
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
         Table::new(
-            &Plan::new(state, None, &config(), "", host_ports),
+            &Plan::new(state, None, &config(), &Default::default(), host_ports),
             &config(),
         )
         .1
@@ -208,7 +208,7 @@ fn the_cluster_dns_is_an_ordinary_service_with_a_selector_or_when_turned_off() {
             json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]});
         let mut config = config();
         config.cluster_dns.take_if(|_| !cluster_dns);
-        !Plan::new(&state(spec, &[]), None, &config, "", &[])
+        !Plan::new(&state(spec, &[]), None, &config, &Default::default(), &[])
             .services
             .is_empty()
     };

@@ -128,6 +128,7 @@ impl Cluster {
             cluster_cidrs: ["10.42.0.0/16", "fd42::/56"]
                 .map(|cidr| cidr.parse().expect("a CIDR"))
                 .into(),
+            service_cidrs: Vec::new(),
             backend: self.backend,
             interface: None,
         };

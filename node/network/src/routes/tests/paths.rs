@@ -277,7 +277,7 @@ fn pods_cannot_send_into_the_tunnel() {
     a.host.sh("nft delete table inet xebec-tunnel");
     eventually(
         "the rules come back",
-        || a.host.sh("nft list tables").contains(vxlan::TABLE),
+        || a.host.sh("nft list tables").contains(rules::TABLE),
         String::new,
     );
     assert_eq!(tried(a, b), [false; 3]);

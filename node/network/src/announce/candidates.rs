@@ -1,0 +1,96 @@
+//! The pool addresses that this node may hold, and how well it would serve each. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use health::Problem;
+
+use crate::services::{Endpoint, ServiceInfo, ServiceState};
+
+// The parts of a penalty. Nodes of all versions compare the sums, so the numbers must stay.
+const MOST_ENDPOINTS_UNREACHABLE: u8 = 2;
+const ALL_ENDPOINTS_UNREACHABLE: u8 = 4;
+/// The node hears of no changes, so its endpoints may be gone.
+pub(super) const WITHOUT_MASTERS: u8 = 16;
+const NOT_FORWARDING: u8 = 32;
+
+/// How well this node would serve an address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fitness {
+    /// 0 if nothing is wrong.
+    pub(super) penalty: u8,
+    /// Its only endpoints are terminating. It keeps the address for their connections, but takes it from nobody.
+    pub(super) is_draining: bool,
+}
+
+/// Each address with one of its Services.
+pub(super) type Candidates = BTreeMap<IpAddr, (Arc<ServiceInfo>, Fitness)>;
+
+/// What this node knows of itself.
+pub(super) struct OwnState<'a> {
+    pub(super) name: &'a str,
+    pub(super) problems: &'a [Problem],
+    /// Whether the Services are from a master, and not from the checkpoint.
+    pub(super) is_synced: bool,
+    pub(super) silent_nodes: &'a BTreeSet<String>,
+}
+
+/// The node must be able to serve every Service that shares an address.
+pub(super) fn candidates(state: &ServiceState, own: &OwnState<'_>) -> Candidates {
+    let (mut all, mut barred) = (Candidates::new(), BTreeSet::new());
+    for service in state.services().filter(|service| service.pool_address) {
+        let key = service.key();
+        for address in &service.load_balancer_ips {
+            let endpoints = state.slices(&key).flat_map(|slice| &slice.endpoints);
+            let endpoints = endpoints.filter(|e| e.address.is_ipv4() == address.is_ipv4());
+            match own.fitness(service, endpoints.collect()) {
+                Some(fitness) => {
+                    let (_, worst) = all.entry(*address).or_insert((service.clone(), fitness));
+                    *worst = fitness.max(*worst);
+                }
+                None => barred.extend([*address]),
+            }
+        }
+    }
+    all.retain(|address, _| !barred.contains(address));
+    all
+}
+
+impl OwnState<'_> {
+    /// With `externalTrafficPolicy: Local` the node needs an endpoint that still serves (KEP-1669).
+    fn fitness(&self, service: &ServiceInfo, mut endpoints: Vec<&Endpoint>) -> Option<Fitness> {
+        let fails = |checks: &[&str]| {
+            self.problems
+                .iter()
+                .any(|problem| checks.contains(&&*problem.check))
+        };
+        let mut penalty = WITHOUT_MASTERS
+            * u8::from(!self.is_synced || fails(&["api-server", "node"]))
+            + NOT_FORWARDING * u8::from(fails(&["proxy", "proxy-task", "pod-network", "routes"]));
+        if service.external_local {
+            endpoints.retain(|e| {
+                (e.ready || e.serving && e.terminating) && e.node.as_deref() == Some(self.name)
+            });
+            let is_draining = endpoints.iter().all(|e| !e.ready);
+            return (!endpoints.is_empty()).then_some(Fitness {
+                penalty,
+                is_draining,
+            });
+        }
+        endpoints.retain(|e| e.ready);
+        let nodes = endpoints.iter().filter_map(|e| e.node.as_ref());
+        penalty += match nodes
+            .filter(|node| self.silent_nodes.contains(*node))
+            .count()
+        {
+            lost if 2 * lost <= endpoints.len() => 0,
+            lost if lost < endpoints.len() => MOST_ENDPOINTS_UNREACHABLE,
+            _ => ALL_ENDPOINTS_UNREACHABLE,
+        };
+        Some(Fitness {
+            penalty,
+            is_draining: false,
+        })
+    }
+}

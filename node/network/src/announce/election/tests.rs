@@ -1,0 +1,141 @@
+//! Elections on a simulated link.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
+use super::*;
+
+const TICK: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Well,
+    Frozen,
+    CutOff,
+    NotEligible,
+    WithoutMasters,
+    Draining,
+}
+
+fn condition() -> impl Strategy<Value = Condition> {
+    use Condition::*;
+    prop::sample::select(&[Well, Well, Frozen, CutOff, NotEligible][..])
+}
+
+/// Nodes on a link that delivers within a tick.
+struct Simulation {
+    now: Instant,
+    nodes: Vec<Election>,
+    addresses: BTreeSet<IpAddr>,
+}
+
+impl Simulation {
+    fn tick(&mut self, conditions: &[Condition]) {
+        self.now += TICK;
+        let (now, none, mut sent) = (self.now, BTreeMap::new(), Vec::new());
+        for (node, condition) in self.nodes.iter_mut().zip(conditions) {
+            let fitness = Fitness {
+                penalty: WITHOUT_MASTERS * u8::from(*condition == Condition::WithoutMasters),
+                is_draining: *condition == Condition::Draining,
+            };
+            match condition {
+                Condition::Frozen => continue,
+                Condition::NotEligible => node.set_candidates(&none, now),
+                _ => node
+                    .set_candidates(&self.addresses.iter().map(|a| (*a, fitness)).collect(), now),
+            }
+            let claims = node.step(now).claims;
+            sent.extend((*condition != Condition::CutOff).then_some((node.node, claims)));
+        }
+        for (node, condition) in self.nodes.iter_mut().zip(conditions) {
+            let own = node.node;
+            for (sender, claims) in sent.iter().filter(|(sender, _)| *sender != own) {
+                if !matches!(condition, Condition::Frozen | Condition::CutOff) {
+                    node.receive(*sender, claims, now);
+                }
+            }
+        }
+    }
+
+    /// For each address the nodes that a client hears.
+    fn holders(&self, conditions: &[Condition]) -> Vec<Vec<u64>> {
+        let of = |address: &IpAddr| {
+            let nodes = self.nodes.iter().zip(conditions);
+            let heard = nodes.filter(|(_, c)| !matches!(c, Condition::Frozen | Condition::CutOff));
+            let holders = heard.filter(|(node, _)| node.holds(*address));
+            holders.map(|(node, _)| node.node).collect()
+        };
+        self.addresses.iter().map(of).collect()
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn each_address_soon_has_one_holder_and_keeps_it(
+        ids in prop::collection::btree_set(any::<u64>(), 4),
+        phases in prop::collection::vec((prop::array::uniform4(condition()), 1..150u32), 1..10),
+    ) {
+        let now = Instant::now();
+        let mut link = Simulation {
+            now,
+            nodes: ids.iter().map(|id| Election::new(*id, now)).collect(),
+            addresses: (1..4).map(|last| IpAddr::from([192, 0, 2, last])).collect(),
+        };
+        for (conditions, ticks) in phases {
+            let (expected, mut settled) = (usize::from(conditions.contains(&Condition::Well)), None);
+            for tick in 1..=ticks {
+                link.tick(&conditions);
+                let holders = link.holders(&conditions);
+                if TICK * tick > ADVERTISEMENT_INTERVAL + TICK {
+                    prop_assert!(holders.iter().all(|nodes| nodes.len() <= 1), "{holders:?}");
+                }
+                if TICK * tick >= Duration::from_millis(1800) {
+                    prop_assert!(holders.iter().all(|nodes| nodes.len() == expected), "{holders:?}");
+                    prop_assert_eq!(&*settled.get_or_insert(holders.clone()), &holders);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn only_a_holder_that_stays_worse_than_another_node_loses_its_address() {
+    use Condition::*;
+    // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
+    let table: [&[(u32, [Condition; 2], u64)]; 6] = [
+        &[
+            (19, [WithoutMasters, Well], 0),
+            (2, [WithoutMasters, Well], 1),
+            (60, [Well, Well], 1),
+        ],
+        &[
+            (15, [WithoutMasters, Well], 0),
+            (60, [WithoutMasters; 2], 0),
+            (15, [WithoutMasters, Well], 0),
+            (60, [Well, Well], 0),
+        ],
+        &[(2, [CutOff, WithoutMasters], 1)],
+        &[(60, [Draining, Well], 0), (1, [NotEligible, Well], 1)],
+        &[(60, [WithoutMasters, Draining], 0)],
+        &[(0, [Well, NotEligible], 0)],
+    ];
+    for phases in table {
+        let now = Instant::now();
+        let addresses = (1..9).map(|last| IpAddr::from([192, 0, 2, last])).collect();
+        let mut link = Simulation {
+            now,
+            nodes: vec![Election::new(0, now), Election::new(1, now)],
+            addresses,
+        };
+        (0..100).for_each(|_| link.tick(&[Well, NotEligible]));
+        // A holder that was starved goes on at once.
+        (0..200).for_each(|_| link.tick(&[Frozen, NotEligible]));
+        for (seconds, conditions, holder) in phases {
+            (0..=seconds * 50).for_each(|_| link.tick(conditions));
+            assert_eq!(link.holders(conditions), [[*holder]; 8], "{phases:?}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! A limit on concurrent work, of which no single client gets more than a quarter.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(super) struct Slots {
+    limit: usize,
+    /// In all, and by client.
+    taken: Mutex<(usize, HashMap<IpAddr, usize>)>,
+}
+
+/// It is free again when this is dropped.
+pub(super) struct Slot(Arc<Slots>, IpAddr);
+
+impl Slots {
+    pub(super) fn new(limit: usize) -> Arc<Slots> {
+        Arc::new(Slots {
+            limit,
+            taken: Mutex::default(),
+        })
+    }
+
+    pub(super) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Slot> {
+        let (all, clients) = &mut *self.taken.lock();
+        let own = clients.get(&client).copied().unwrap_or(0);
+        (*all < self.limit && own < self.limit / 4).then(|| {
+            *all += 1;
+            clients.insert(client, own + 1);
+            Slot(self.clone(), client)
+        })
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let (all, clients) = &mut *self.0.taken.lock();
+        *all -= 1;
+        if let Some(own @ 2..) = clients.remove(&self.1) {
+            clients.insert(self.1, own - 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_client_leaves_slots_for_others() {
+        let slots = Slots::new(8);
+        let take_all = |n| Vec::from_iter(std::iter::from_fn(|| slots.take([10, 42, 0, n].into())));
+        let taken = [1, 2, 3, 4, 5].map(take_all);
+        assert_eq!(taken.each_ref().map(Vec::len), [2, 2, 2, 2, 0]);
+        drop(taken);
+        assert_eq!(*slots.taken.lock(), (0, HashMap::new()));
+    }
+}

@@ -1,0 +1,101 @@
+//! Whether a node's network would come up on this machine. Each part loads its real rules into a temporary network namespace.
+
+use cluster_settings::ClusterSettings;
+
+use crate::config::{Backend, Config};
+use crate::error::NetworkError;
+use crate::kernel::modules::in_new_namespace;
+use crate::kernel::netlink::{Observed, connect};
+use crate::pod_network::{self, NetworkConfig};
+use crate::proxy::{self, ProxyMode};
+use crate::report::fix;
+use crate::{policy, routes};
+
+const RULES_FIX: &str =
+    "install nftables 1.0.6 or newer, and the kernel modules that the check `kernel` names";
+
+/// What a node would be started with.
+pub struct Preflight {
+    /// The cluster's settings, or the defaults where they are not known yet.
+    pub settings: ClusterSettings,
+    /// `--proxy-mode`.
+    pub proxy_mode: ProxyMode,
+    /// `--network-interface`.
+    pub interface: Option<String>,
+    /// Whether the agent runs the container runtime, and so makes the pods' network.
+    pub has_own_runtime: bool,
+}
+
+/// Something that would not work.
+pub struct PreflightProblem {
+    /// Whether the node would not become Ready, or could not start pods.
+    pub is_fatal: bool,
+    /// What fails, and why.
+    pub cause: String,
+    /// What an operator can do about it.
+    pub fix: String,
+}
+
+impl Preflight {
+    /// Changes nothing on the machine. Without root, no rules are tried.
+    pub async fn run(self) -> Vec<PreflightProblem> {
+        let config = self.config();
+        let observed = async { Observed::read(&connect()?).await };
+        let observed = observed.await.unwrap_or_default();
+        let overlap = routes::overlapping_network(&(&config).into(), &observed)
+            .filter(|_| config.pod_network);
+        let interface = config
+            .interface
+            .clone()
+            .filter(|name| config.backend != Backend::None && observed.named(name).is_none());
+        let mut fatal = in_new_namespace(|| try_parts(config)).unwrap_or_default();
+        fatal.extend(interface.map(NetworkError::NoInterface));
+        let problem = |is_fatal| {
+            move |error: NetworkError| PreflightProblem {
+                is_fatal,
+                cause: error.to_string(),
+                fix: fix(&error).unwrap_or_else(|| RULES_FIX.to_owned()),
+            }
+        };
+        let mut problems: Vec<_> = fatal
+            .into_iter()
+            .map(problem(true))
+            .chain(overlap.map(problem(false)))
+            .collect();
+        problems.dedup_by(|a, b| a.cause == b.cause);
+        problems
+    }
+
+    fn config(self) -> Config {
+        let (backend, settings) = (Backend::from(self.settings.backend), self.settings);
+        Config {
+            interface: self.interface,
+            cluster_cidrs: settings.cluster_cidrs,
+            service_cidrs: settings.service_cidrs,
+            cluster_dns: settings.cluster_dns,
+            backend,
+            pod_network: self.has_own_runtime && backend != Backend::None,
+            service_proxy: settings.service_proxy,
+            network_policy: settings.network_policy,
+            dns: settings.dns,
+            proxy_mode: self.proxy_mode,
+            ..Config::default()
+        }
+    }
+}
+
+async fn try_parts(config: Config) -> Vec<NetworkError> {
+    let mut outcomes = vec![
+        routes::trial(&(&config).into()).await,
+        proxy::trial(&config).await,
+    ];
+    if config.pod_network {
+        outcomes.push(
+            pod_network::trial(&NetworkConfig::new(&config, config.cluster_cidrs.clone())).await,
+        );
+    }
+    if config.network_policy {
+        outcomes.push(policy::trial(&config).await);
+    }
+    outcomes.into_iter().filter_map(Result::err).collect()
+}

@@ -1,0 +1,46 @@
+//! This machine's addresses.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use tokio::time::Interval;
+
+use crate::services::ServiceCache;
+
+pub(super) fn all() -> impl Iterator<Item = IpAddr> {
+    nix::ifaddrs::getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter_map(|interface| {
+            let address = interface.address?;
+            let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
+            v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::from(a.ip())))
+        })
+}
+
+/// Those at which other machines can call this one, the masters' virtual IP among them.
+pub(super) fn reachable() -> BTreeSet<IpAddr> {
+    let is_local = |ip: &IpAddr| match ip {
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local(),
+    };
+    all().filter(|ip| !is_local(ip)).collect()
+}
+
+/// Returns the [`reachable`] addresses once they differ from `known`. They are read only while some Service needs them. Cancel safe.
+pub(super) async fn changed(
+    known: &BTreeSet<IpAddr>,
+    services: &ServiceCache,
+    timer: &mut Interval,
+) -> BTreeSet<IpAddr> {
+    loop {
+        timer.tick().await;
+        let are_needed = services
+            .state()
+            .services()
+            .any(|service| service.at_node_addresses);
+        if let Some(now) = are_needed.then(reachable).filter(|now| now != known) {
+            return now;
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Addresses that are used twice, which no path can make up for. Pure.
+
+use ipnet::IpNet;
+
+use super::plan::others;
+use super::{Nodes, RoutesConfig};
+use crate::config::{BRIDGE, Backend};
+use crate::error::NetworkError;
+use crate::kernel::netlink::Observed;
+
+/// The first conflict that concerns this node.
+pub(super) fn find(
+    config: &RoutesConfig,
+    nodes: &Nodes,
+    observed: &Observed,
+) -> Option<NetworkError> {
+    if config.backend == Backend::None {
+        return None;
+    }
+    // Without our bridge, the container runtime has one of its own with the pods' addresses.
+    let on_host = observed
+        .named(BRIDGE)
+        .and_then(|_| overlapping_network(config, observed));
+    on_host.or_else(|| with_another_node(config, nodes))
+}
+
+/// A network of this machine that is inside a range of the cluster. Single addresses are left out: proxies and DNS caches put those of
+/// Services on devices.
+pub(crate) fn overlapping_network(
+    config: &RoutesConfig,
+    observed: &Observed,
+) -> Option<NetworkError> {
+    observed.addresses.iter().find_map(|found| {
+        let (link, network) = (observed.link(found.device)?, found.address);
+        let mut ranges = config.cluster_cidrs.iter().chain(&config.service_cidrs);
+        let range = *ranges.find(|range| range.contains(&network.addr()))?;
+        let counts = link.up
+            && !link.name.starts_with("xebec")
+            && network.prefix_len() < network.max_prefix_len();
+        counts.then(|| NetworkError::OverlappingNetwork {
+            device: link.name.clone(),
+            network,
+            range,
+        })
+    })
+}
+
+/// A node that is not Ready may be a former name of this machine.
+fn with_another_node(config: &RoutesConfig, nodes: &Nodes) -> Option<NetworkError> {
+    let own = nodes.get(&config.node_name)?;
+    let reached: Vec<&String> = others(nodes, config).map(|(name, ..)| name).collect();
+    let own_cidrs = own.pod_cidrs();
+    let overlaps = |a: &IpNet| own_cidrs.iter().any(|b| a.contains(b) || b.contains(a));
+    let mut ready = nodes
+        .iter()
+        .filter(|(name, node)| node.is_ready && **name != config.node_name);
+    ready.find_map(|(name, other)| {
+        let node = name.clone();
+        if reached.binary_search(&name).is_err() {
+            let address = *other.addresses().first()?;
+            return Some(NetworkError::DuplicateAddress { node, address });
+        }
+        let pod_cidr = other.pod_cidrs().into_iter().find(overlaps)?;
+        Some(NetworkError::OverlappingPodCidr { node, pod_cidr })
+    })
+}
