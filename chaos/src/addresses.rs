@@ -19,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::history::Holders;
 
+/// The Service of type LoadBalancer, and the label `app` of the pods that it selects.
+pub const SERVICE: &str = "announced";
 const ROUND: Duration = Duration::from_millis(200);
 /// After the last fault every address has a holder within this.
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
@@ -55,8 +57,8 @@ impl Observer {
 
 async fn create_service(cluster: &Cluster) -> Result<()> {
     let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "announced"},
-        "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": SERVICE},
+        "spec": {"type": "LoadBalancer", "selector": {"app": SERVICE}, "ports": [{"port": 80, "targetPort": 8080}]},
     });
     let (mut api, path) = (cluster.api(0)?, "/api/v1/namespaces/kube-public/services");
     let body = service.to_string();

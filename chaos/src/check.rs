@@ -13,6 +13,7 @@ pub mod recovery;
 mod replay;
 mod revision;
 mod search;
+pub mod serving;
 mod state;
 #[cfg(test)]
 mod testing;
@@ -174,6 +175,11 @@ const OF_NODES: &[(&str, &str, Check)] = &[
         "eviction",
         "a node that runs short evicts in upstream's order and no more than it must, stays Ready, and takes new pods afterwards",
         eviction::check,
+    ),
+    (
+        "serving",
+        "while a part fails, healthy nodes stay Ready and a load balancer's address is served again within 60 s; without masters it does not move",
+        serving::check,
     ),
     (
         "convergence",

@@ -14,7 +14,7 @@ mod restore;
 mod stores;
 mod witness;
 
-pub use agents::script;
+pub use agents::{is_ready, script};
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -4,6 +4,7 @@ mod act;
 mod hogs;
 mod links;
 mod on_node;
+mod partial;
 mod schedule;
 mod symptoms;
 mod witness;
@@ -39,6 +40,10 @@ const KINDS: &[(Kind, &str)] = &[
     (Kind::FullInodes, "full-inodes"),
     (Kind::Restore, "restore"),
     (Kind::LinkFlap, "link-flap"),
+    (Kind::NodeIsolate, "node-isolate"),
+    (Kind::MastersDown, "masters-down"),
+    (Kind::CableDown, "cable-down"),
+    (Kind::CablePeerOff, "cable-peer-off"),
     (Kind::FlushRoutes, "flush-routes"),
     (Kind::FlushRules, "flush-rules"),
     (Kind::DeleteBridge, "delete-bridge"),
@@ -108,6 +113,14 @@ pub enum Kind {
     Restore,
     /// A node's link goes down and up, and at last stays down.
     LinkFlap,
+    /// The holder of a load balancer's address is cut off from the masters only, during a rollout.
+    NodeIsolate,
+    /// All masters are down for longer than an address takes to move.
+    MastersDown,
+    /// Two nodes have a second interface for pods, with a direct cable. That of the holder goes down.
+    CableDown,
+    /// The holder is switched off, so that the other end of such a cable has no carrier.
+    CablePeerOff,
     /// A node loses all routes that its network manager did not make.
     FlushRoutes,
     /// A node's nftables are flushed, and forwarding is turned off.
@@ -204,7 +217,7 @@ impl Kind {
             | Self::NodeClock => Some(Target::Node),
             Self::Restore => Some(Target::Random),
             Self::Provision | Self::WitnessAhead => Some(Target::Leader),
-            _ => self.is_hog().then_some(Target::Node),
+            _ => (self.is_hog() || self.is_partial()).then_some(Target::Node),
         }
     }
 }

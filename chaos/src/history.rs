@@ -347,6 +347,27 @@ pub struct Exhaustion {
     pub failure: Option<String>,
 }
 
+/// What a client of a load balancer's address saw while a part of the cluster had failed.
+#[derive(Clone, Debug, Serialize)]
+pub struct PartialFailure {
+    pub fault: String,
+    /// Whether the fault is no reason for the address to move.
+    pub must_stay: bool,
+    pub samples: Vec<Sample>,
+}
+
+/// One request of that client.
+#[derive(Clone, Debug, Serialize)]
+pub struct Sample {
+    /// Since the fault.
+    pub after: Duration,
+    pub is_served: bool,
+    /// The node that the client sent it to.
+    pub holder: Option<usize>,
+    /// Of the node with the Service's pod, if a master responded.
+    pub is_ready: Option<bool>,
+}
+
 /// Who replied to one ARP request for an announced address.
 #[derive(Clone, Debug, Serialize)]
 pub struct Holders {
@@ -370,6 +391,7 @@ pub struct History {
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
     pub exhaustions: Vec<Exhaustion>,
+    pub partial_failures: Vec<PartialFailure>,
     pub holders: Vec<Holders>,
     /// When the workload had ended and the faults were healed.
     pub ended: Nanos,

@@ -43,6 +43,7 @@ pub struct Observed {
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
     pub exhaustions: Vec<Exhaustion>,
+    pub partial_failures: Vec<crate::history::PartialFailure>,
 }
 
 impl Observed {

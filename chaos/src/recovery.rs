@@ -188,7 +188,7 @@ async fn remove(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn pod(app: &str) -> Json {
+pub fn pod(app: &str) -> Json {
     json!({
         "metadata": {"labels": {"app": app}},
         "spec": {

@@ -408,6 +408,7 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     history.symptoms = std::mem::take(&mut observed.symptoms);
     history.recoveries = std::mem::take(&mut observed.recoveries);
     history.exhaustions = std::mem::take(&mut observed.exhaustions);
+    history.partial_failures = std::mem::take(&mut observed.partial_failures);
     let of_containers = match containers {
         Some(containers) => Some(containers.end(&cluster).await?),
         None => None,

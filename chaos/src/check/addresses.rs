@@ -1,4 +1,4 @@
-//! Announced addresses: no two machines respond for one for longer than `docs/network.md` states, and one does at the end.
+//! Announced addresses: no two machines respond for one for longer than `docs/load-balancers.md` states, and one does at the end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

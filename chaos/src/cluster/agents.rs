@@ -184,7 +184,7 @@ fn install_containerd(agent: &Member) -> Result<PathBuf> {
     Ok(folder)
 }
 
-fn is_ready(node: &serde_json::Value) -> bool {
+pub fn is_ready(node: &serde_json::Value) -> bool {
     let conditions = node["status"]["conditions"].as_array();
     conditions
         .into_iter()

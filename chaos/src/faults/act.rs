@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
-use super::{Kind, Step, Strike, Target, hogs, on_node, symptoms, witness};
+use super::{Kind, Step, Strike, Target, hogs, on_node, partial, symptoms, witness};
 use crate::cluster::disk::{self, Resource};
 use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
 use crate::history::Exhaustion;
@@ -91,7 +91,8 @@ impl Nemesis {
             let planned = self.start + step.at + late;
             // A restore undoes all that is under way, which no node could be blamed for. The node of a hog has to join.
             let mut kinds = step.strikes.iter().map(|one| one.kind);
-            let needs_calm = kinds.any(|kind| kind == Kind::Restore || kind.is_hog());
+            let needs_calm =
+                kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial());
             if unchecked == STEPS_BETWEEN_RECOVERIES || needs_calm && unchecked > 0 {
                 unchecked = 0;
                 if !self.recovers(cluster).await? {
@@ -164,6 +165,18 @@ impl Nemesis {
         self.observed.borrow_mut().healed = self.start.elapsed();
         heal(cluster).await?;
         Ok(texts.join(", "))
+    }
+
+    async fn fail_partly(&self, cluster: &mut Cluster, kind: Kind) -> Result<()> {
+        let seen = partial::strike(cluster, kind).await?;
+        if let Some(last) = seen.samples.iter().rfind(|sample| !sample.is_served) {
+            println!(
+                "        the last request that failed began after {:.1?}",
+                last.after
+            );
+        }
+        self.observed.borrow_mut().partial_failures.push(seen);
+        Ok(())
     }
 
     fn targets(&self, cluster: &Cluster, strike: &Strike) -> Vec<usize> {
@@ -246,6 +259,7 @@ impl Nemesis {
                 exhaustions.push(Exhaustion { at, ..seen });
                 Ok(())
             }
+            kind if kind.is_partial() => self.fail_partly(cluster, kind).await,
             of_a_node => on_node::strike(cluster, of_a_node, targets[0], random).await,
         }
     }

@@ -77,6 +77,7 @@ fn changes_processes(kind: Kind) -> bool {
             | Kind::Restore
             | Kind::WitnessAhead
     ) || kind.is_hog()
+        || kind.is_partial()
 }
 
 fn strike(kind: Kind, random: &mut Random) -> Strike {

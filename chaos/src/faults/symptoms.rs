@@ -39,7 +39,7 @@ pub async fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Result<
         Kind::FullDisk | Kind::FullInodes => (targets.into(), &["disk"]),
         Kind::NodeFullDisk | Kind::NodeFullInodes => (node(), &["disk"]),
         Kind::LinkFlap => (node(), &["routes", "api-server"]),
-        Kind::FlushRoutes => (node(), &["routes", "pod-network"]),
+        Kind::FlushRoutes => (node(), &["routes", "peer-routes", "pod-network"]),
         Kind::FlushRules => (node(), &["proxy", "pod-network"]),
         Kind::DeleteBridge => (node(), &["pod-network"]),
         Kind::KillDns => (node(), &["dns"]),

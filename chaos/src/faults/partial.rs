@@ -1,0 +1,238 @@
+//! Failures that leave a part of the cluster healthy, and what a client of a load balancer's address sees meanwhile.
+//!
+//! Each hits the node that holds the address, while the Service's only pod is on another node.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use hyper::Method;
+use serde_json::{Value as Json, json};
+use tokio::process::Command;
+use tokio::time::{Instant, sleep};
+
+use super::Kind;
+use crate::check::serving::{SERVING_LIMIT, STEADY};
+use crate::cluster::{Api, Cluster, Drop, is_ready};
+use crate::command::run_async;
+use crate::history::{PartialFailure, Sample};
+use crate::volumes::asked;
+use crate::wait::until;
+use crate::{addresses, recovery};
+
+const PODS: &str = "/api/v1/namespaces/kube-public/pods";
+const INTERFACE: &str = "--network-interface=eth1";
+const CALL_LIMIT: Duration = Duration::from_secs(5);
+const SETUP_LIMIT: Duration = Duration::from_secs(120);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Longer than a node takes to notice, and then to take an address from a worse holder.
+const WITHOUT_MASTERS: Duration = Duration::from_secs(40);
+
+impl Kind {
+    pub(super) fn is_partial(self) -> bool {
+        matches!(self, Self::NodeIsolate | Self::MastersDown) || self.needs_cable()
+    }
+
+    fn needs_cable(self) -> bool {
+        matches!(self, Self::CableDown | Self::CablePeerOff)
+    }
+}
+
+/// Strikes, watches, and undoes it.
+pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure> {
+    ensure!(cluster.agents.len() > 1, "{kind} needs two nodes");
+    if kind.needs_cable() {
+        set_cable(cluster, true).await?;
+    }
+    let victim = until(SETUP_LIMIT, async || {
+        sample(cluster, 0)
+            .await
+            .holder
+            .context("no node holds the address")
+    })
+    .await?;
+    let healthy = usize::from(victim == 0);
+    replace_pod(cluster, healthy).await?;
+    until(SETUP_LIMIT, async || {
+        let now = sample(cluster, healthy).await;
+        ensure!(
+            now.is_served && now.is_ready == Some(true),
+            "before the fault: {now:?}"
+        );
+        Ok(())
+    })
+    .await?;
+    harm(cluster, kind, victim, healthy).await?;
+    let must_stay = kind == Kind::MastersDown;
+    let samples = watch(cluster, healthy, must_stay).await;
+    cluster.network.set_drops(cluster.agent_host(victim), &[])?;
+    super::heal(cluster).await?;
+    if kind.needs_cable() {
+        set_cable(cluster, false).await?;
+    }
+    remove_pod(cluster).await?;
+    Ok(PartialFailure {
+        fault: kind.to_string(),
+        must_stay,
+        samples,
+    })
+}
+
+async fn harm(cluster: &mut Cluster, kind: Kind, victim: usize, healthy: usize) -> Result<()> {
+    let host = cluster.agent_host(victim);
+    if kind == Kind::MastersDown {
+        for member in &mut cluster.members {
+            member.kill().await?;
+        }
+    }
+    if kind == Kind::NodeIsolate {
+        let masters = (0..cluster.members.len()).map(|master| cluster.address(master));
+        let drops = masters
+            .chain([cluster.network.api_vip()])
+            .map(|from| Drop { from, percent: 100 });
+        cluster
+            .network
+            .set_drops(host, &drops.collect::<Vec<_>>())?;
+        // A rollout of which the holder does not hear.
+        replace_pod(cluster, healthy).await?;
+    }
+    if kind == Kind::CablePeerOff {
+        cluster.agents[victim].kill().await?;
+        cluster.network.ip(host, "link set eth0 down")?;
+    }
+    if kind.needs_cable() {
+        cluster
+            .network
+            .ip(cluster.agent_host(1 - healthy), "link set eth1 down")?;
+    }
+    Ok(())
+}
+
+/// Restarts the first two nodes with a direct cable for their pods' traffic, or without it.
+async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
+    let hosts = [0, 1].map(|node| cluster.agent_host(node));
+    for agent in &mut cluster.agents[..2] {
+        agent.kill().await?;
+        agent.arguments.retain(|argument| argument != INTERFACE);
+        agent
+            .arguments
+            .extend(is_plugged.then(|| INTERFACE.to_owned()));
+    }
+    let network = &cluster.network;
+    if !is_plugged {
+        network.ip(hosts[0], "link del eth1")?;
+        return cluster.start_all();
+    }
+    let other = network.namespace(hosts[1]).context("a namespace")?;
+    network.ip(
+        hosts[0],
+        &format!(
+            "link add eth1 type veth peer name eth1 netns {}",
+            other.display()
+        ),
+    )?;
+    for host in hosts {
+        network.ip(host, &format!("addr add 192.0.2.{host}/24 dev eth1"))?;
+        network.ip(host, "link set eth1 up")?;
+    }
+    cluster.start_all()?;
+    until(SETUP_LIMIT, async || {
+        for host in hosts {
+            let routes = cluster.network.ip(host, "route")?;
+            ensure!(
+                routes.contains("via 192.0.2."),
+                "the cable is not used: {routes}"
+            );
+        }
+        // The client's cache still has the holder of before the restart.
+        let address = cluster.network.pool_address().to_string();
+        run_async(Command::new("ip").args(["neigh", "flush", "to", &address]))
+            .await
+            .map(drop)
+    })
+    .await
+}
+
+async fn remove_pod(cluster: &Cluster) -> Result<()> {
+    asked(cluster, async |api: &mut Api| {
+        api.ok(Method::DELETE, PODS, "", CALL_LIMIT).await?;
+        let left: Json = serde_json::from_slice(&api.get(PODS, CALL_LIMIT).await?)?;
+        ensure!(left["items"][0].is_null(), "the pod is still there");
+        Ok(())
+    })
+    .await
+}
+
+async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
+    remove_pod(cluster).await?;
+    let mut pod = recovery::pod(addresses::SERVICE);
+    pod["metadata"]["name"] = json!(addresses::SERVICE);
+    pod["spec"]["nodeName"] = json!(cluster.agents[node].name);
+    asked(cluster, async |api: &mut Api| {
+        recovery::create(api, PODS, &pod).await
+    })
+    .await
+}
+
+/// Until the client has been served steadily, or should have been.
+async fn watch(cluster: &Cluster, healthy: usize, must_stay: bool) -> Vec<Sample> {
+    let (struck, mut failed, mut samples) = (Instant::now(), Duration::ZERO, Vec::new());
+    loop {
+        let after = struck.elapsed();
+        let now = Sample {
+            after,
+            ..sample(cluster, healthy).await
+        };
+        if !now.is_served {
+            failed = after;
+        }
+        samples.push(now);
+        let steady = if must_stay { WITHOUT_MASTERS } else { STEADY };
+        if after - failed >= steady || failed > SERVING_LIMIT {
+            return samples;
+        }
+        sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+async fn sample(cluster: &Cluster, healthy: usize) -> Sample {
+    let address = cluster.network.pool_address().to_string();
+    let arguments = [
+        "--silent",
+        "--fail",
+        "--noproxy",
+        "*",
+        "--max-time",
+        "4",
+        &address,
+    ];
+    let is_served = run_async(Command::new("curl").args(arguments))
+        .await
+        .is_ok();
+    let cached = run_async(Command::new("ip").args(["neigh", "show", &address]))
+        .await
+        .unwrap_or_default();
+    let mac = cached
+        .split(' ')
+        .skip_while(|word| *word != "lladdr")
+        .nth(1);
+    let has_mac = |node: &usize| {
+        let link = cluster
+            .network
+            .ip(cluster.agent_host(*node), "link show eth0");
+        link.ok()
+            .zip(mac)
+            .is_some_and(|(link, mac)| link.contains(mac))
+    };
+    let node = async {
+        let path = format!("/api/v1/nodes/{}", cluster.agents[healthy].name);
+        anyhow::Ok(serde_json::from_slice(
+            &cluster.api(0)?.get(&path, CALL_LIMIT).await?,
+        )?)
+    };
+    Sample {
+        after: Duration::ZERO,
+        is_served,
+        holder: (0..cluster.agents.len()).find(has_mac),
+        is_ready: node.await.ok().as_ref().map(is_ready),
+    }
+}
