@@ -3,6 +3,7 @@
 mod addresses;
 mod dns;
 mod families;
+mod hosts;
 mod own;
 mod pod_ips;
 mod policies;

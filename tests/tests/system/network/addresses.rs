@@ -202,6 +202,16 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
         connect(address, 10250).is_err(),
         "the agent's port is exposed"
     );
+    eventually("the Service names the holder", WAIT_TIMEOUT, || {
+        let holder = format!(
+            "{address} is announced by node node-{}",
+            served_by(address)?
+        );
+        contains(
+            &kubectl.run("get service web -o jsonpath={.status.conditions[*].message}")?,
+            &holder,
+        )
+    })?;
     let moves_from = |fault: &str, node: usize| {
         goes_on(fault, || {
             ensure!(served_by(address)? != node, "it has not moved");
@@ -245,6 +255,16 @@ fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
             "is used by Service default/web",
         )
     })?;
+    kubectl.run("run mail --image=xebec-example:1 --overrides={\"spec\":{\"nodeName\":\"node-0\",\"hostNetwork\":true}} --port=8025 --restart=Always --command -- sleep 999")?;
+    kubectl.run("wait pod/mail --for=condition=Ready --timeout=90s")?;
+    kubectl.run(r#"patch service web -p {"spec":{"ports":[{"name":"a","port":80},{"name":"b","port":8025}]}}"#)?;
+    eventually("the host port stays with its pod", WAIT_TIMEOUT, || {
+        contains(
+            &kubectl.run("describe service web")?,
+            "is used by pod default/mail",
+        )
+    })?;
+    ensure!(served_by(address).is_ok() && connect(address, 8025).is_err());
     kubectl.run("delete service web")?;
     eventually("the port goes to the next", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get service second")?, &address.to_string())

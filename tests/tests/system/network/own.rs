@@ -1,5 +1,7 @@
 //! With its own network turned off, a node runs pods with the reference CNI plugins, upstream's kube-proxy and CoreDNS. Needs root.
 
+mod alone;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -155,15 +157,7 @@ fn pods_services_and_names_work_with_the_parts_of_others() -> Result<()> {
 }
 
 fn services_and_names(node: &Machine, kubectl: &Kubectl, programs: &Path) -> Result<()> {
-    let mut command = node.host.command(programs.join("kube-proxy"));
-    command.arg(format!("--kubeconfig={}", node.kubeconfig().display()));
-    // Without br_netfilter, replies on one bridge are translated back only if the request was masqueraded.
-    command.args([
-        "--hostname-override=node",
-        "--conntrack-max-per-core=0",
-        "--masquerade-all",
-    ]);
-    let proxy = Process::start(&mut command, &node.data_dir().join("kube-proxy.log"))?;
+    let proxy = kube_proxy(node, programs, "iptables")?;
     let program = programs.join("coredns").display().to_string();
     kubectl.run_with("apply -f -", &COREDNS.replace("PROGRAM", &program))?;
     eventually("a pod reaches a Service by its name", WAIT_TIMEOUT, || {
@@ -183,4 +177,17 @@ fn services_and_names(node: &Machine, kubectl: &Kubectl, programs: &Path) -> Res
         &kubectl.run("logs -n kube-system coredns")?,
         "web.default.svc.cluster.local",
     )
+}
+
+fn kube_proxy(node: &Machine, programs: &Path, mode: &str) -> Result<Process> {
+    let mut command = node.host.command(programs.join("kube-proxy"));
+    command.arg(format!("--kubeconfig={}", node.kubeconfig().display()));
+    // Without br_netfilter, replies on one bridge are translated back only if the request was masqueraded.
+    command.args([
+        "--hostname-override=node",
+        "--conntrack-max-per-core=0",
+        "--masquerade-all",
+    ]);
+    command.arg(format!("--proxy-mode={mode}"));
+    Process::start(&mut command, &node.data_dir().join("kube-proxy.log"))
 }

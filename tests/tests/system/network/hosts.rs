@@ -1,0 +1,229 @@
+//! On each kind of host and network, a large upload from outside arrives at a pod of another node, or a check names the cause. Needs root.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
+
+/// What a busy machine may take for one step.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+const SINK: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: sink, labels: {app: sink}}
+spec:
+  nodeName: far
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: sink
+    image: xebec-example:1
+    command:
+    - sh
+    - -c
+    - |
+      mkdir -p /tmp/cgi-bin; cd /tmp
+      printf '#!/bin/sh\nn=`head -c $CONTENT_LENGTH | wc -c`; echo; echo $n\n' >cgi-bin/size
+      chmod +x cgi-bin/size; exec httpd -f -p 8080
+---
+apiVersion: v1
+kind: Service
+metadata: {name: sink}
+spec: {type: LoadBalancer, selector: {app: sink}, ports: [{port: 80, targetPort: 8080}]}
+---
+# The entry node's source address differs with the path, and must be admitted on each.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: nodes}
+spec: {ingress: [{from: [{ipBlock: {cidr: 172.31.0.0/16}}]}]}
+"#;
+
+const CLOUD: &str = "ip saddr 10.42.0.0/16 drop;";
+const UNDO: &str = "nft add table inet host; nft delete table inet host; ip link del other || true
+    for chain in INPUT FORWARD; do iptables -P $chain ACCEPT; iptables -F $chain; done";
+
+/// A name, the rules of the switch, and a script for both hosts. Plain routes work up to the stateful firewall.
+const WORKING: [(&str, &str, &str); 6] = [
+("a plain LAN", "", ""),
+("Docker's firewall", "", "iptables -P FORWARD DROP"),
+("chains that end in REJECT", "", "iptables -F INPUT; iptables -F FORWARD; iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -s 172.31.0.0/16 -j ACCEPT
+         iptables -A INPUT -m comment --comment 'the end' -j REJECT; iptables -N END; iptables -A END -j REJECT; iptables -A FORWARD -j END"),
+("a stateful firewall", "", "nft 'table inet host { chain c { type filter hook prerouting priority -150; iif eth0 ip saddr 10.42.0.0/16 ct state new drop;
+         iif eth0 ip daddr 10.42.0.0/16 ct state new drop; }; }'"),
+("a cloud's subnet", CLOUD, ""),
+("a cloud's subnet with a silent MTU of 1400", "ip saddr 10.42.0.0/16 drop; udp dport 8472 ip length 1401-1500 drop;", ""),
+];
+
+/// The same, with what a check must say.
+const NAMED: [(&str, &str, &str); 4] = [
+    (
+        "the chain `inet host c` drops forwarded packets",
+        "",
+        "nft 'table inet host { chain c { type filter hook forward priority 0; policy drop; }; }'",
+    ),
+    (
+        "iptables -I INPUT -p udp --dport 8472 -j ACCEPT",
+        "",
+        "iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -p tcp -j ACCEPT; iptables -A INPUT -j REJECT",
+    ),
+    (
+        "10.42.200.1/24 of the device other is inside",
+        "",
+        "ip link add other up type bridge; ip addr add 10.42.200.1/24 dev other",
+    ),
+    (
+        "the UDP port of the device xebec-vxlan is in use",
+        CLOUD,
+        "until ip link add other up type vxlan external dstport 8472; do ip link del xebec-vxlan; done",
+    ),
+];
+
+/// The test is the switch, and a client whose firewall drops ICMP.
+struct Site {
+    nodes: [Machine; 2],
+    kubectl: Kubectl,
+    _network: Network,
+}
+
+fn sh(mut command: Command, script: &str) -> Result<String> {
+    run(command.args(["-ec", script]), "")?.ok()
+}
+
+impl Site {
+    fn start() -> Result<Site> {
+        let network = Network::new()?;
+        let mut entry = Machine::start(network.host(10)?, "server", "entry", &[])?;
+        let kubectl = entry.kubectl()?;
+        ready_nodes(&kubectl, 1)?;
+        let flags = [
+            format!("--server=https://{}:6443", entry.host.address),
+            format!(
+                "--token={}",
+                token(&entry.kubeconfig(), &["create"])?.trim()
+            ),
+        ];
+        let far = Machine::start(network.host(11)?, "agent", "far", &flags)?;
+        ready_nodes(&kubectl, 2)?;
+        eventually("the pod is accepted", TIMEOUT, || {
+            kubectl.run_with("apply -f -", SINK)
+        })?;
+        sh(
+            Command::new("sh"),
+            "nft 'table ip client { chain c { type filter hook input priority 0; ip protocol icmp drop; }; }'",
+        )?;
+        Ok(Site {
+            nodes: [entry, far],
+            kubectl,
+            _network: network,
+        })
+    }
+
+    fn arrange(&self, switch: &str, hosts: &str) -> Result<()> {
+        let table = format!(
+            "table bridge switch {{ chain c {{ type filter hook forward priority 0; {switch} }}; }}"
+        );
+        sh(
+            Command::new("sh"),
+            &format!("nft 'add table bridge switch; delete table bridge switch; {table}'"),
+        )?;
+        self.nodes
+            .iter()
+            .try_for_each(|node| sh(node.host.command("sh"), &format!("{UNDO}\n{hosts}")).map(drop))
+    }
+
+    fn works(&self) -> Result<()> {
+        let url = format!("http://{}/cgi-bin/size", self.nodes[0].host.address);
+        let upload = format!(
+            "head -c 1000000 /dev/zero | curl -sS --noproxy '*' -m 10 --connect-timeout 2 --data-binary @- {url}"
+        );
+        contains(&sh(Command::new("sh"), &upload)?, "1000000")?;
+        let name = "exec sink -- timeout 5 nslookup -type=a kubernetes.default.svc.cluster.local";
+        contains(&self.kubectl.run(name)?, "10.43.0.1\n")
+    }
+
+    fn names(&self, cause: &str) -> Result<()> {
+        let entry = &self.nodes[0];
+        eventually(cause, TIMEOUT, || {
+            let conditions = self
+                .kubectl
+                .run("get node entry -o jsonpath={.status.conditions[*].message}")?;
+            contains(&conditions, cause)
+        })
+        .with_context(|| {
+            entry
+                .process
+                .as_ref()
+                .map(|process| process.tail())
+                .unwrap_or_default()
+        })
+    }
+
+    fn preflight(&self) -> Result<String> {
+        let entry = &self.nodes[0];
+        Ok(run(
+            entry
+                .host
+                .command(binary()?)
+                .arg("check")
+                .args(&entry.arguments),
+            "",
+        )?
+        .stdout)
+    }
+}
+
+#[test]
+fn a_large_upload_arrives_on_every_network() -> Result<()> {
+    let site = Site::start()?;
+    for (name, switch, hosts) in WORKING {
+        site.arrange(switch, hosts)?;
+        eventually(name, TIMEOUT, || site.works())?;
+    }
+    Ok(())
+}
+
+#[test]
+fn what_breaks_the_pod_network_is_named() -> Result<()> {
+    let mut site = Site::start()?;
+    contains(&site.preflight()?, "ok       network")?;
+    for (cause, switch, hosts) in NAMED {
+        site.arrange(switch, hosts)?;
+        contains(&site.preflight()?, cause).or_else(|_| site.names(cause))?;
+        ready_nodes(&site.kubectl, 2)?;
+    }
+    site.arrange("", "")?;
+    eventually("it works again", TIMEOUT, || site.works())?;
+
+    let addresses =
+        [serde_json::json!({"type": "InternalIP", "address": site.nodes[0].host.address})];
+    let twin = serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "twin"},
+        "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}});
+    site.kubectl.run_with("create -f -", &twin.to_string())?;
+    site.names("the node twin has the same address")?;
+
+    // Whether or not the kernel has WireGuard, no route leads pods' packets past it.
+    let entry = &mut site.nodes[0];
+    entry
+        .arguments
+        .push("--network-backend=wireguard".to_owned());
+    entry.upgrade(binary()?)?;
+    eventually("nothing leaves in clear text", TIMEOUT, || {
+        let routes = sh(
+            entry.host.command("sh"),
+            "for n in 1 99; do ip route get 10.42.$n.2 || true; done",
+        )?;
+        ensure!(
+            !routes.contains("eth0") && !routes.contains("vxlan"),
+            "{routes}"
+        );
+        Ok(())
+    })?;
+    if sh(entry.host.command("sh"), "ip link add trial type wireguard").is_err() {
+        contains(
+            &site.preflight()?,
+            "ERROR    network: the kernel has no module wireguard",
+        )?;
+    }
+    Ok(())
+}
