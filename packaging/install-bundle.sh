@@ -18,7 +18,7 @@ from_bundle() {
         fail "$(tail -n 20 "$work/log")"
 }
 
-set -- xebec xebec-example
+set -- xebec xebec-example wireguard-tools
 if ! command -v kubectl >/dev/null && grep -q '^Package: xebec-kubectl' "$work/packages/Packages"; then
     set -- "$@" xebec-kubectl
 fi
