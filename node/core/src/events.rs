@@ -87,17 +87,8 @@ impl Recorder {
         });
     }
 
-    /// Warns about a Service, given by namespace and name.
-    pub fn service(&self, key: &(String, String), reason: &'static str, message: String) {
-        let (namespace, name) = key;
-        let object = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Service".into()),
-            namespace: Some(namespace.clone()),
-            name: Some(name.clone()),
-            uid: Some(format!("{namespace}/{name}")),
-            ..Default::default()
-        };
+    /// Warns about any object.
+    pub fn warning_about(&self, object: ObjectReference, reason: &'static str, message: String) {
         self.push(occurrence(object, true, reason.into(), message));
     }
 

@@ -1,6 +1,6 @@
 //! The `hostPort`s of running pods, published to the service proxy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 use node_core::spec;
@@ -14,6 +14,8 @@ use crate::observed::Sandbox;
 pub struct HostPorts {
     by_pod: Mutex<BTreeMap<String, Vec<HostPort>>>,
     sender: watch::Sender<Vec<HostPort>>,
+    /// The ports that pods with `hostNetwork` have declared since the agent's start.
+    on_host: watch::Sender<BTreeSet<i32>>,
 }
 
 impl HostPorts {
@@ -23,6 +25,7 @@ impl HostPorts {
         (
             HostPorts {
                 by_pod: Mutex::default(),
+                on_host: watch::Sender::default(),
                 sender,
             },
             receiver,
@@ -41,6 +44,24 @@ impl HostPorts {
             .flat_map(|ip| host_ports(pod, ip))
             .collect();
         self.replace(spec::uid(pod), ports);
+    }
+
+    /// Notes the ports on which a pod with `hostNetwork` is going to listen.
+    pub fn declare(&self, pod: &Pod) {
+        if pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
+            for port in spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten()) {
+                self.on_host
+                    .send_if_modified(|all| all.insert(port.container_port));
+            }
+        }
+    }
+
+    /// Returns once such a pod has declared this port.
+    pub async fn declared_on_host(&self, port: u16) {
+        let mut declared = self.on_host.subscribe();
+        let _ = declared
+            .wait_for(|all| all.contains(&i32::from(port)))
+            .await;
     }
 
     /// The pod is gone.

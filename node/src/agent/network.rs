@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use node_core::events::Recorder;
 use node_network::{Config, HostPort, Network, NodeAgent};
 use node_pods::host_ports::HostPorts;
@@ -27,13 +28,12 @@ impl NodeAgent for Callbacks {
         self.host_ports.set_for_service("cluster DNS", redirects);
     }
 
-    fn record_service_warning(
-        &self,
-        service: &(String, String),
-        reason: &'static str,
-        message: String,
-    ) {
-        self.recorder.service(service, reason, message);
+    async fn host_network_port_declared(&self, port: u16) {
+        self.host_ports.declared_on_host(port).await;
+    }
+
+    fn record_warning(&self, about: ObjectReference, reason: &'static str, message: String) {
+        self.recorder.warning_about(about, reason, message);
     }
 }
 

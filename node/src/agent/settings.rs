@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_settings::{ClusterSettings, NetworkBackend};
+use cluster_settings::ClusterSettings;
 use node_core::config::AgentConfig;
-use node_network::Backend;
 
 /// How often a node that lacks an address of one of the cluster's families looks for it.
 const ADDRESS_POLL: Duration = Duration::from_secs(2);
@@ -14,13 +13,7 @@ pub(super) fn apply(settings: &ClusterSettings, config: &mut AgentConfig) {
     config.service_cidrs.clone_from(&settings.service_cidrs);
     config.cluster_dns.clone_from(&settings.cluster_dns);
     config.cluster_domain.clone_from(&settings.cluster_domain);
-    config.backend = match settings.backend {
-        NetworkBackend::Auto => Backend::Auto,
-        NetworkBackend::Routes => Backend::Routes,
-        NetworkBackend::Vxlan => Backend::Vxlan,
-        NetworkBackend::WireGuard => Backend::WireGuard,
-        NetworkBackend::None => Backend::None,
-    };
+    config.backend = settings.backend.into();
     config.service_proxy = settings.service_proxy;
     config.network_policy = settings.network_policy;
     config.dns = settings.dns;

@@ -13,9 +13,11 @@ use sha2::{Digest, Sha256};
 /// How many digits of the hash of its rules a chain's name carries.
 const HASH_DIGITS: usize = 10;
 
-/// What a rule, a chain or a set counts in the limits for a namespace, where an element of a set counts 1. That is about the ratio of
+/// What a rule or a chain counts in the limits for a namespace, where an element of a set counts 1. That is about the ratio of
 /// the memory that `nft` needs for them.
 pub(crate) const RULE_COST: usize = 8;
+/// The same for a named set. The time that the kernel takes to load sets grows with the square of their number.
+pub(crate) const SET_COST: usize = 64;
 
 /// A set or map. Its specification never changes under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use super::owners::Owners;
 use super::sets::AddressSet;
 use super::{PolicyConfig, ranges};
 use crate::family::IpFamily;
-use crate::kernel::ruleset::{RULE_COST, Ruleset};
+use crate::kernel::ruleset::{RULE_COST, Ruleset, SET_COST};
 use crate::pod_network::BRIDGE;
 
 const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
@@ -246,7 +246,7 @@ impl<'a> Builder<'a> {
     fn set(&mut self, set: AddressSet) -> String {
         let name = set.name();
         if self.rules.sets.insert(name.clone(), set).is_none() {
-            self.rules.cost += RULE_COST;
+            self.rules.cost += SET_COST;
         }
         name
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ProxyMode;
-use crate::kernel::ruleset::RULE_COST;
+use crate::kernel::ruleset::{RULE_COST, SET_COST};
 use crate::services::{Key, ServiceInfo, ServiceState};
 
 /// What the large Services of one namespace may cost together; see [`RULE_COST`].
@@ -52,7 +52,7 @@ impl Budget {
 fn cost(service: &ServiceInfo, state: &ServiceState, mode: ProxyMode) -> usize {
     let (of_address, of_endpoint) = match (mode, service.affinity) {
         (ProxyMode::Nftables, None) => (1, 1),
-        (ProxyMode::Nftables, Some(_)) => (1, 4 * RULE_COST),
+        (ProxyMode::Nftables, Some(_)) => (1, SET_COST),
         (ProxyMode::Iptables, _) => (2, RULE_COST),
     };
     let addresses =

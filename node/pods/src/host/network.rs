@@ -23,6 +23,7 @@ pub struct HostNetwork {
 #[async_trait]
 impl Network for HostNetwork {
     fn publish(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
+        self.host_ports.declare(pod);
         // Another provider's chain of CNI plugins maps the ports itself.
         if self.backend != Backend::None {
             self.host_ports.set(pod, sandbox);

@@ -14,8 +14,8 @@ fn all_but(n: usize) -> Value {
     json!({"matchExpressions": [{"key": "n", "operator": "NotIn", "values": [n.to_string()]}]})
 }
 
-#[test]
-fn products_are_avoided_or_close_only_their_namespace() {
+/// What is multiplied, the specs of the policies, and whether they close a namespace of 500 pods.
+fn products() -> [(&'static str, Vec<Value>, bool); 5] {
     let selector = |n| json!({"podSelector": all_but(n)});
     let block = |n: usize| json!(format!("10.{}.{}.1/32", n / 250, n % 250));
     let rule = |from: Vec<Value>, ports: Vec<Value>| {
@@ -23,7 +23,7 @@ fn products_are_avoided_or_close_only_their_namespace() {
     };
     let names = || many(1500, |n| json!({"port": format!("p{n}")}));
     let holes = json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": many(10_000, block)}});
-    let table = [
+    [
         (
             "selectors by named ports",
             rule(many(1500, selector), names()),
@@ -49,7 +49,11 @@ fn products_are_avoided_or_close_only_their_namespace() {
             vec![json!({"ingress": many(400, |n| json!({"from": [selector(n)]}))})],
             true,
         ),
-    ];
+    ]
+}
+
+#[test]
+fn products_are_avoided_or_close_only_their_namespace() {
     let config = PolicyConfig {
         node_name: "node-0".to_owned(),
         families: vec![IpFamily::V4],
@@ -57,7 +61,7 @@ fn products_are_avoided_or_close_only_their_namespace() {
         cluster_dns: Vec::new(),
         cni_results: None,
     };
-    for (what, specs, is_closed) in table {
+    for (what, specs, is_closed) in products() {
         let (mut cluster, mut plan) = (Cluster::new(Arc::default(), "node-0"), Plan::default());
         let mut follow = |updates: Vec<Update>| {
             updates.into_iter().for_each(|one| cluster.apply(one));
