@@ -110,6 +110,9 @@ struct Agent {
     config: Arc<AgentConfig>,
     tasks: Tasks,
     client: kube::Client,
+    /// The client for what pods need, which replays `store` while the node is offline.
+    pods_client: kube::Client,
+    store: node_offline::Store,
     servers: Servers,
     machine: Machine,
     devices: Arc<Devices>,
@@ -150,7 +153,10 @@ impl Agent {
         let runtime = Runtime::new(&config, own_driver)?;
         let cri = runtime.cri.clone();
         let devices = Devices::load(&config.data_dir, &machine.boot_id, client.clone(), cri);
+        let store = node_offline::Store::default();
         let agent = Agent {
+            pods_client: crate::offline::client(&config, &client, &store),
+            store,
             runtime,
             devices: Arc::new(devices),
             runtime_features: runtime_features::SharedFeatures::default(),

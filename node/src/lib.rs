@@ -23,6 +23,7 @@ mod halt;
 mod known_servers;
 mod node;
 mod node_key;
+mod offline;
 mod preflight;
 mod runtime_class;
 

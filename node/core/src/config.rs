@@ -172,6 +172,10 @@ pub struct AgentConfig {
     pub allowed_unsafe_sysctls: UnsafeSysctls,
     /// Ends replaceable pods when no master can be reached for as long as the cluster waits before it replaces them.
     pub self_fence: bool,
+    /// With `--offline-start`: the key of the objects that are stored on disk, from which pods start after a reboot without a master.
+    pub offline_key_file: Option<PathBuf>,
+    /// Whether no master has responded for a while. The agent sets it.
+    pub offline: tokio::sync::watch::Sender<bool>,
     /// Where the agent's parts report; `/healthz` shows it.
     pub health: Health,
     /// Whether the machine is shutting down.
@@ -228,6 +232,8 @@ impl AgentConfig {
             configz: serde_json::Map::new(),
             allowed_unsafe_sysctls: UnsafeSysctls::default(),
             self_fence: false,
+            offline_key_file: None,
+            offline: Default::default(),
             health: Health::default(),
             shutdown: crate::shutdown::Shutdown::default(),
         }

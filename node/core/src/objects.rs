@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub use references::references;
 pub use sources::{SourceCache, Sources};
 
 /// How long the initial sync of an object may take, as the kubelet's.

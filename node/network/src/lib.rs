@@ -55,4 +55,4 @@ pub use policy::{Denied, NotEnforced, PolicyGate};
 pub use preflight::{Preflight, PreflightProblem};
 pub use proxy::{HostPort, ProxyMode};
 pub use runtime::{Network, cleanup, start};
-pub use services::{Protocol, ServiceCache, ServiceInfo, SliceInfo};
+pub use services::{LocalEndpoints, Protocol, ServiceCache, ServiceInfo, SliceInfo};

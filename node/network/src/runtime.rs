@@ -89,7 +89,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
             ..Balancing::default()
         }),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
-        saved_services: Checkpoint::new(&config.agent_dir, "services.json"),
+        saved_services: Checkpoint::new(&config.agent_dir, crate::services::CHECKPOINT),
         proxy_health: Health::new(),
         stop: stop.clone(),
     });
@@ -149,7 +149,7 @@ impl Shared {
     async fn checkpoints(self: Arc<Self>) -> TaskResult {
         let services = || {
             self.network.services.synced().then(|| Saved {
-                services: self.network.services.state().snapshot(),
+                services: self.network.services.masters_snapshot(),
                 host_ports: self.network.host_ports.borrow().clone(),
             })
         };

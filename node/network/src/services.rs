@@ -3,11 +3,16 @@
 //! Upstream: `pkg/proxy/config`, `pkg/proxy/serviceport.go`, `pkg/proxy/endpointslicecache.go`.
 
 mod cache;
+mod local;
 mod model;
 mod state;
 
 pub use cache::ServiceCache;
 pub(crate) use cache::Trigger;
+pub use local::LocalEndpoints;
 pub(crate) use model::{Endpoint, Key, ServicePort, compact};
 pub use model::{Protocol, ServiceInfo, SliceInfo};
 pub(crate) use state::{Change, ServiceState, Snapshot};
+
+/// The name of the checkpoint that has the Services.
+pub(crate) const CHECKPOINT: &str = "services.json";

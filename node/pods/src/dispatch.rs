@@ -2,13 +2,14 @@
 //! runtime, ended when nothing of it is left.
 //!
 //! It runs before any master has answered. Until the API's pods have been listed, those that have a checkpoint can be ended, but
-//! nothing of them is started, and nothing is cleaned up as an orphan.
+//! nothing of them is started unless the node is offline (`stored_source`), and nothing is cleaned up as an orphan.
 //!
 //! Upstream: `pkg/kubelet/pod_workers.go`, `pkg/kubelet/pod/pod_manager.go`.
 
 mod api_source;
 mod orphans;
 mod static_source;
+mod stored_source;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -89,6 +90,8 @@ pub struct Pods {
     admission: tokio::sync::Mutex<()>,
     /// Deleted pods that a restore has brought back, by uid. Each starts again once its worker has ended.
     returned: Mutex<BTreeMap<String, Pod>>,
+    /// Held while a full list of pods is applied, from the API or from the stored objects.
+    listing: tokio::sync::Mutex<()>,
     mirrors: watch::Sender<Mirrors>,
     /// Signals that the worker of a static pod has begun or ended.
     static_workers: watch::Sender<()>,
@@ -106,6 +109,7 @@ impl Pods {
             synced: watch::Sender::new(false),
             admission: tokio::sync::Mutex::default(),
             returned: Mutex::default(),
+            listing: tokio::sync::Mutex::default(),
             mirrors: watch::Sender::new(Mirrors::new()),
             static_workers: watch::Sender::new(()),
         })

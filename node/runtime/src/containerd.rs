@@ -37,7 +37,7 @@ pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;
 pub use recovery::remove_container;
 pub use snapshotter::has_overlayfs;
-pub use state_dir::remove_state;
+pub use state_dir::{remove_state, volatile_dir};
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};
 use tokio::sync::watch;
 

@@ -99,7 +99,7 @@ impl Parts {
         let volumes = Arc::new(HostVolumes {
             volumes: self.volumes.clone(),
             image_volumes: image_volumes.with_snapshotter(runtime.snapshotter()),
-            sources: SourceCache::new(&agent.client, agent.services.clone()),
+            sources: SourceCache::new(&agent.pods_client, agent.services.clone()),
             user_ids: UserIds::new(pods_dir),
             node_fields: self.node_fields.clone(),
         });
@@ -109,7 +109,7 @@ impl Parts {
         });
         let launcher = Arc::new(HostLauncher {
             config: config.clone(),
-            client: agent.client.clone(),
+            client: agent.pods_client.clone(),
             cri: runtime.cri.clone(),
             recorder: agent.recorder.clone(),
             runtime_features: agent.runtime_features.clone(),
@@ -156,7 +156,7 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
     let directory = &agent.config.data_dir;
     let local = LocalVolumes::open(&agent.config).await;
     let local = local.map_err(AgentError::volumes(directory))?;
-    let (client, recorder) = (agent.client.clone(), agent.recorder.clone());
+    let (client, recorder) = (agent.pods_client.clone(), agent.recorder.clone());
     let node = agent.registrar.seen.subscribe();
     let volumes = Volumes::open(directory, client, recorder, node, &agent.tasks.stop);
     let volumes = volumes.map_err(AgentError::io(directory))?;

@@ -17,6 +17,7 @@ use node_volumes::{CapacityDependencies, Volumes};
 
 use super::Agent;
 use super::parts::Parts;
+use crate::offline::Offline;
 
 /// Wait after the directories of volumes could not be opened.
 const RETRY: Duration = Duration::from_secs(2);
@@ -46,6 +47,16 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     start_resources(agent, &parts, pods.clone());
     serve(agent, &parts, listeners, pods.clone());
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
+    let offline = Offline {
+        config: config.clone(),
+        masters: agent.client.clone(),
+        store: agent.store.clone(),
+        pods: pods.clone(),
+        node: agent.registrar.seen.clone(),
+        services: agent.services.clone(),
+        policy_gate: agent.policy_gate.clone(),
+    };
+    offline.start(tasks);
     startup.pending("waiting for the node to be registered");
     agent.registrar.registered().await;
     start_registered(agent, &parts, pods);

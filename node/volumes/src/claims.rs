@@ -270,7 +270,8 @@ impl Claims {
 
     /// What the driver's object says, once it is known whether there is one.
     async fn policy(&self, source: &Source) -> Result<Policy, Failure> {
-        if !source.is_plugin {
+        // The agent's own drivers wait for no master.
+        if !source.is_plugin || source.driver == super::LOCAL {
             return Ok(Policy::new(None, source));
         }
         let known = self.policies.wait_until_ready().await;

@@ -7,6 +7,7 @@ mod devices;
 mod everyday;
 mod eviction;
 mod gc;
+mod offline;
 mod pods;
 mod proxy;
 mod runtime;

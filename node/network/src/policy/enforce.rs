@@ -42,7 +42,7 @@ pub(crate) struct Enforcer {
     config: PolicyConfig,
     gate: Arc<PolicyGate>,
     checkpoint: Checkpoint,
-    /// None until a master has responded.
+    /// None until a master has responded, or a container has to start without one.
     cluster: Mutex<Option<Cluster>>,
     aliases: Mutex<Arc<NodeAliases>>,
 }
@@ -109,6 +109,10 @@ impl Enforcer {
                     self.receive(event, &mut outage);
                 }
                 _ = own.changed() => {}
+                () = self.gate.checkpoint_needed.notified(), if !is_listed => {
+                    let saved = self.checkpoint.load();
+                    *self.cluster.lock() = saved.map(|Saved(state)| Cluster::new(state, &self.config.node_name));
+                }
                 () = kernel.changed() => {}
                 () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }

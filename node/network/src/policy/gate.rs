@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1 as core;
 use network_policy::{Direction, Key, Pod};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::FILTER_TABLE;
 use super::rules::Counters;
@@ -65,6 +65,9 @@ pub struct PolicyGate {
     pub(super) enforced: watch::Sender<u64>,
     /// The same, by the policies that were last known: also while no master has answered.
     pub(super) enforced_as_known: watch::Sender<u64>,
+    is_offline: watch::Sender<bool>,
+    /// Notified when a container has to start while the node is offline.
+    pub(super) checkpoint_needed: Notify,
     pub(super) counters: Mutex<Counters>,
 }
 
@@ -100,7 +103,15 @@ impl PolicyGate {
 
     /// Waits until the kernel has the rules for the pod as it was last handed in. One that never was has none to wait for.
     pub async fn wait(&self, uid: &str) -> Result<(), NotEnforced> {
+        if *self.is_offline.borrow() {
+            self.checkpoint_needed.notify_one();
+        }
         self.wait_for(uid, &self.enforced).await
+    }
+
+    /// While the node is offline, pods start under the policies of the checkpoint. Without a checkpoint they still wait.
+    pub fn set_offline(&self, is_offline: bool) {
+        self.is_offline.send_replace(is_offline);
     }
 
     /// As [`Self::wait`], for a pod that must start without a master too.

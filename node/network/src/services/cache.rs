@@ -2,6 +2,8 @@
 //!
 //! It must not know what is done with the state.
 
+mod offline;
+
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStream, TryStreamExt};
@@ -34,6 +36,8 @@ pub(crate) struct Trigger {
 #[derive(Debug)]
 pub struct ServiceCache {
     state: RwLock<ServiceState>,
+    /// What the masters say, while `state` has the endpoints that the node computes itself.
+    masters: Mutex<Option<ServiceState>>,
     progress: watch::Sender<Progress>,
     /// The Services that changed since [`Self::take_changed`]; `None` if any may have.
     changed: Mutex<Option<BTreeSet<Key>>>,
@@ -47,11 +51,24 @@ pub struct Progress {
     pub(crate) generation: u64,
     services_listed: bool,
     slices_listed: bool,
+    /// The state was filled during an outage.
+    restored: bool,
+    /// The node has changed endpoints, so the rules that the former run left in the kernel are wrong.
+    corrected: bool,
 }
 
 impl Progress {
-    /// Whether Services and slices were both listed once.
+    /// Whether proxy and DNS must go by the state. Before that, what the former run has left may be newer.
     pub fn synced(self) -> bool {
+        self.is_listed() || self.corrected
+    }
+
+    /// Whether the state has all Services, from a master or from the checkpoint.
+    pub fn has_services(self) -> bool {
+        self.is_listed() || self.restored
+    }
+
+    fn is_listed(self) -> bool {
         self.services_listed && self.slices_listed
     }
 }
@@ -76,6 +93,7 @@ impl ServiceCache {
     pub fn empty() -> ServiceCache {
         ServiceCache {
             state: RwLock::default(),
+            masters: Mutex::default(),
             progress: watch::Sender::new(Progress::default()),
             changed: Mutex::default(),
             triggers: Mutex::default(),
@@ -86,7 +104,7 @@ impl ServiceCache {
         self.state.read()
     }
 
-    /// Whether Services and slices were both listed once.
+    /// See [`Progress::synced`].
     pub fn synced(&self) -> bool {
         self.progress.borrow().synced()
     }
@@ -114,17 +132,18 @@ impl ServiceCache {
         let Some(key) = F::key(object) else {
             return false;
         };
-        let mut state = self.state.write();
-        let before = F::service(&state, &key);
-        if !change(&mut state, &key) {
-            return false;
-        }
-        let mut changed = self.changed.lock();
-        changed.take_if(|keys| keys.len() >= MAX_CHANGED);
-        if let Some(keys) = changed.as_mut() {
-            keys.extend(before.into_iter().chain(F::service(&state, &key)));
-        }
-        true
+        self.with_masters_state(|state| {
+            let before = F::service(state, &key);
+            if !change(state, &key) {
+                return false;
+            }
+            let mut changed = self.changed.lock();
+            changed.take_if(|keys| keys.len() >= MAX_CHANGED);
+            if let Some(keys) = changed.as_mut() {
+                keys.extend(before.into_iter().chain(F::service(state, &key)));
+            }
+            true
+        })
     }
 
     /// Changes the state by hand, as tests do.
@@ -253,7 +272,8 @@ async fn watch_resource<F: Watched>(
                 continue;
             }
             Ok(Event::InitDone) => {
-                let changed = replace::<F>(&mut cache.state.write(), std::mem::take(&mut listing));
+                let listing = std::mem::take(&mut listing);
+                let changed = cache.with_masters_state(|state| replace::<F>(state, listing));
                 cache.changed.lock().take();
                 (changed, true)
             }

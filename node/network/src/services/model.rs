@@ -11,6 +11,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use kube::core::Object;
 use serde::{Deserialize, Serialize};
 
+use super::local::Selection;
+
 /// A Service without the parts that nobody here needs: what cannot be read in them must not stop the node.
 pub type Service = Object<ServiceSpec, ServiceStatus>;
 
@@ -156,6 +158,9 @@ pub struct ServiceInfo {
     /// Whether it selects pods.
     #[serde(default)]
     pub has_selector: bool,
+    /// How it selects them. Checkpoints of version 0.3 do not say.
+    #[serde(default)]
+    pub selection: Option<Selection>,
     /// Whether `load_balancer_ips` are from the cluster's pool, and so are announced by a node.
     #[serde(default)]
     pub pool_address: bool,
@@ -276,6 +281,7 @@ impl ServiceInfo {
             health_check_node_port: health_check.map_or(0, port_number),
             pool_address: service.status.iter().any(|s| s.is_served_at(POOL_ADDRESS)),
             has_selector: spec.selector.as_ref().is_some_and(|s| !s.is_empty()),
+            selection: Selection::of(spec),
             proxied: !labels.is_some_and(|labels| labels.contains_key(PROXY_NAME_LABEL)),
         })
     }

@@ -55,6 +55,29 @@ impl Snapshot {
         changes.collect()
     }
 
+    /// Replaces all slices of these Services.
+    pub(super) fn with_slices(
+        mut self,
+        services: &BTreeSet<Key>,
+        slices: Vec<Arc<SliceInfo>>,
+    ) -> Snapshot {
+        self.slices
+            .retain(|slice| !services.contains(&slice.service));
+        self.slices.extend(slices);
+        self
+    }
+
+    /// Takes from `saved` the kinds that have not been listed.
+    pub(super) fn or(mut self, saved: Snapshot, has_services: bool, has_slices: bool) -> Snapshot {
+        if !has_services {
+            self.services = saved.services;
+        }
+        if !has_slices {
+            self.slices = saved.slices;
+        }
+        self
+    }
+
     pub(crate) fn to_state(&self) -> ServiceState {
         let mut state = ServiceState::default();
         for change in self.changes_since(&Snapshot::default()) {

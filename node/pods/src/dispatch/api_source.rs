@@ -39,6 +39,7 @@ impl Pods {
                 Some(Event::Init) => listed.clear(),
                 Some(Event::InitApply(pod)) => listed.push(pod),
                 Some(Event::InitDone) => {
+                    let _listing = self.listing.lock().await;
                     self.replace_all(std::mem::take(&mut listed)).await;
                     self.deps.allocations.complete();
                     self.synced.send_replace(true);

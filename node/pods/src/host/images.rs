@@ -78,13 +78,18 @@ impl HostLauncher {
     async fn pull_one(
         &self,
         launch: &Launch<'_>,
-        image_request: ImageRequest<'_>,
+        mut image_request: ImageRequest<'_>,
         sources: &Sources,
         backoff: &mut PullBackoff,
     ) -> Result<cri::Image, StartError> {
         let pod = launch.pod;
         let sandbox = self.sandbox_config(pod, launch.sandbox.attempt, &launch.isolation);
         self.check_image_name(pod, image_request)?;
+        // A node that is cut off from its masters is often cut off from the registry too.
+        let is_cut_off = self.config.offline_key_file.is_some() && *self.config.offline.borrow();
+        if is_cut_off && image_request.policy == "Always" {
+            image_request.policy = "IfNotPresent";
+        }
         let pull = Pull {
             cri: &self.cri,
             recorder: &self.recorder,

@@ -42,9 +42,9 @@ impl Network for HostNetwork {
 
     async fn policies_enforced(&self, pod: &Pod, has_run: bool) -> Result<(), StartError> {
         let (gate, uid) = (&self.policy_gate, spec::uid(pod));
-        // A static pod waits for no master: the kernel keeps the rules of its sandbox, and a new one gets those last known.
+        // The kernel keeps the rules of a sandbox. A static pod waits for no master, and gets those last known.
         let enforced = match spec::is_static(pod) {
-            true if has_run => Ok(()),
+            _ if has_run => Ok(()),
             true => gate.wait_for_last_known(uid).await,
             false => gate.wait(uid).await,
         };

@@ -44,6 +44,7 @@ pub fn start(tasks: &Tasks, config: &AgentConfig, pods: &Arc<Pods>) {
     });
     let manager = Manager {
         data_dir: config.data_dir.clone(),
+        may_boot_offline: config.offline_key_file.is_some(),
         node_name: config.node_name.clone(),
         pods: pods.clone(),
         shutdown,
@@ -55,6 +56,7 @@ pub fn start(tasks: &Tasks, config: &AgentConfig, pods: &Arc<Pods>) {
 #[derive(Clone)]
 pub(crate) struct Manager {
     pub data_dir: PathBuf,
+    pub may_boot_offline: bool,
     pub node_name: String,
     pub pods: Arc<Pods>,
     pub shutdown: Shutdown,
@@ -109,8 +111,9 @@ impl Manager {
     }
 
     async fn stop_pods(&self) {
-        let is_last_master = self.shutdown.is_last_master();
-        let stays = |pod: &Pod| plan::stays(pod, is_last_master);
+        // A node that may boot without a master would have nothing to start if its pods failed.
+        let keeps_replicas = self.may_boot_offline || self.shutdown.is_last_master();
+        let stays = |pod: &Pod| plan::stays(pod, keeps_replicas);
         if !self.pods.active().iter().all(|pod| stays(pod)) {
             // Or the replacements would be scheduled here, and rejected.
             let _ = timeout(API_TIMEOUT, self.tainted()).await;

@@ -55,13 +55,13 @@ impl Plan {
 
 /// Whether the pod starts again after the boot. It fails only where a controller can replace it on another node, or where its
 /// containers must not run twice.
-pub(super) fn stays(pod: &Pod, is_last_master: bool) -> bool {
+pub(super) fn stays(pod: &Pod, keeps_replicas: bool) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let controller = owners.find(|owner| owner.controller == Some(true));
     let is_movable = controller.is_some_and(|c| !matches!(c.kind.as_str(), "DaemonSet" | "Node"));
     pod.metadata.deletion_timestamp.is_none()
         && spec::restart_policy(pod) != "Never"
-        && (is_last_master || !is_movable)
+        && (keeps_replicas || !is_movable)
 }
 
 #[cfg(test)]

@@ -75,6 +75,7 @@ impl Agent {
         let pods = Pods::new(Arc::new(dependencies(world)), admitter, stop.clone());
         let manager = Manager {
             data_dir: world.directory.clone(),
+            may_boot_offline: false,
             node_name: "node".into(),
             pods: pods.clone(),
             shutdown: shutdown.clone(),

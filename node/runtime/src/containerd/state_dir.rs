@@ -36,6 +36,11 @@ pub(super) fn state_paths(agent_dir: &Path) -> (PathBuf, PathBuf) {
     (state, agent_dir.join(LEGACY_DIR))
 }
 
+/// A directory in `/run` that a reboot and `xebec halt` empty.
+pub fn volatile_dir(agent_dir: &Path) -> PathBuf {
+    state_paths(agent_dir).0
+}
+
 /// Makes the directory ready for a containerd that is about to start, and says which it is.
 pub(super) fn prepare(paths: &Paths) -> Result<&Path, ContainerdError> {
     let (state, former) = (paths.state.as_path(), paths.former_state.as_path());

@@ -51,9 +51,10 @@ impl Policy {
     pub(super) fn new(driver: Option<&CSIDriver>, source: &Source) -> Policy {
         let spec = driver.map(|driver| driver.spec.clone());
         let known = spec.is_some();
+        let is_outside = source.is_plugin && source.driver != crate::LOCAL;
         let spec = spec.unwrap_or_default();
         Policy {
-            attach: source.is_plugin && spec.attach_required != Some(false),
+            attach: is_outside && spec.attach_required != Some(false),
             republish: spec.requires_republish == Some(true),
             tokens: spec.token_requests.unwrap_or_default(),
             tokens_in_secrets: spec.service_account_token_in_secrets == Some(true),
@@ -62,7 +63,7 @@ impl Policy {
             group: match spec.fs_group_policy.as_deref() {
                 Some("File") => GroupPolicy::Always,
                 Some("None") => GroupPolicy::Never,
-                _ if source.is_plugin => GroupPolicy::Guess,
+                _ if is_outside => GroupPolicy::Guess,
                 _ if source.is_remote => GroupPolicy::Never,
                 _ => GroupPolicy::Always,
             },

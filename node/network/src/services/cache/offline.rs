@@ -1,0 +1,80 @@
+//! The cache during an outage: what the masters said last is set aside, and readers see it with the node's own endpoints.
+
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::ServiceCache;
+use crate::checkpoint::Checkpoint;
+use crate::services::{CHECKPOINT, LocalEndpoints, ServiceState, Snapshot};
+
+/// The part of the checkpoint that is read here.
+#[derive(Deserialize)]
+struct Saved {
+    services: Snapshot,
+}
+
+impl ServiceCache {
+    /// Replaces the endpoints of this node, until [`Self::forget_local_endpoints`]. Meanwhile the masters' changes take effect
+    /// only at the next call. Services that were never listed come from the checkpoint in `agent_dir`.
+    pub fn set_local_endpoints(&self, local: &LocalEndpoints<'_>, agent_dir: &Path) {
+        let mut masters = self.masters.lock();
+        if masters.is_none() {
+            let progress = *self.progress.borrow();
+            let mut known = self.state.read().snapshot();
+            if !progress.is_listed() {
+                let Some(Saved { services }) = Checkpoint::new(agent_dir, CHECKPOINT).load() else {
+                    return;
+                };
+                known = known.or(services, progress.services_listed, progress.slices_listed);
+            }
+            *masters = Some(known.to_state());
+        }
+        if let Some(masters) = masters.as_ref() {
+            let wanted = local.applied_to(masters);
+            self.publish(&wanted, wanted != masters.snapshot());
+        }
+    }
+
+    /// Goes back to what the masters say.
+    pub fn forget_local_endpoints(&self) {
+        let mut masters = self.masters.lock();
+        if let Some(masters) = masters.take() {
+            self.publish(&masters.snapshot(), false);
+        }
+    }
+
+    /// Whether a master has listed Services and slices in this run of the agent.
+    pub fn is_listed(&self) -> bool {
+        self.progress.borrow().is_listed()
+    }
+
+    /// What the masters said last.
+    pub(crate) fn masters_snapshot(&self) -> Snapshot {
+        self.with_masters_state(|state| state.snapshot())
+    }
+
+    /// Gives `change` the state that the watches write to.
+    pub(super) fn with_masters_state<T>(&self, change: impl FnOnce(&mut ServiceState) -> T) -> T {
+        match self.masters.lock().as_mut() {
+            Some(masters) => change(masters),
+            None => change(&mut self.state.write()),
+        }
+    }
+
+    fn publish(&self, wanted: &Snapshot, is_corrected: bool) {
+        let mut state = self.state.write();
+        let changes = wanted.changes_since(&state.snapshot());
+        if changes.is_empty() {
+            return;
+        }
+        changes.into_iter().for_each(|change| state.apply(change));
+        drop(state);
+        self.changed.lock().take();
+        self.progress.send_modify(|progress| {
+            progress.generation += 1;
+            progress.restored = true;
+            progress.corrected |= is_corrected;
+        });
+    }
+}

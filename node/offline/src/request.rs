@@ -1,0 +1,96 @@
+//! Says which stored object a request is about. Pure.
+
+use http::{Method, Uri};
+use serde_json::Value;
+
+/// VolumeAttachments, CSIDrivers and ResourceClaims are left out on purpose: what they grant may belong to another node by now.
+const RESOURCES: [&str; 5] = [
+    "configmaps",
+    "secrets",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "runtimeclasses",
+];
+/// The resourceVersion of a list that was replayed.
+pub(crate) const REPLAYED: &str = "offline";
+/// Begins the keys of tokens, which have no path in the API.
+const TOKENS: &str = "tokens/";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Get,
+    /// A list that selects one object by its name.
+    List,
+    /// The watch that follows a master's list.
+    Watch,
+    /// The watch that follows a replayed list.
+    WatchReplayed,
+    CreateToken,
+}
+
+/// The verb and the object's key. None for a request that is not about a stored object.
+pub(crate) fn classify(method: &Method, uri: &Uri, body: &[u8]) -> Option<(Verb, String)> {
+    let segments: Vec<&str> = uri.path().split('/').collect();
+    let (["", "api", _, rest @ ..] | ["", "apis", _, _, rest @ ..]) = segments.as_slice() else {
+        return None;
+    };
+    let (["namespaces", _, rest @ ..] | rest) = rest;
+    let parameter = |name: &str| {
+        let mut pairs = url::form_urlencoded::parse(uri.query()?.as_bytes());
+        Some(pairs.find(|(key, _)| key == name)?.1)
+    };
+    match (method.as_str(), rest) {
+        ("POST", ["serviceaccounts", _, "token"]) => Some((Verb::CreateToken, token_key(body)?)),
+        ("GET", [resource, _]) if RESOURCES.contains(resource) => {
+            Some((Verb::Get, uri.path().to_owned()))
+        }
+        ("GET", [resource]) if RESOURCES.contains(resource) => {
+            let selector = parameter("fieldSelector")?;
+            let name = selector.strip_prefix("metadata.name=")?;
+            let verb = match (parameter("watch"), parameter("resourceVersion").as_deref()) {
+                (None, _) => Verb::List,
+                (Some(_), Some(REPLAYED)) => Verb::WatchReplayed,
+                (Some(_), _) => Verb::Watch,
+            };
+            Some((verb, format!("{}/{name}", uri.path())))
+        }
+        _ => None,
+    }
+}
+
+fn token_key(body: &[u8]) -> Option<String> {
+    let spec = &serde_json::from_slice::<Value>(body).ok()?["spec"];
+    let pod = spec["boundObjectRef"]["uid"].as_str()?;
+    let (seconds, audiences) = (&spec["expirationSeconds"], &spec["audiences"]);
+    Some(format!("{TOKENS}{pod}/{seconds}/{audiences}"))
+}
+
+/// The uid of the pod whose service-account token is stored under this key.
+pub fn pod_of_token(key: &str) -> Option<&str> {
+    key.strip_prefix(TOKENS)?.split('/').next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reads_of_single_objects_of_the_listed_resources_are_stored() {
+        let table = [
+            ("GET /api/v1/persistentvolumes/a", true),
+            ("GET /apis/node.k8s.io/v1/runtimeclasses/a", true),
+            ("GET /api/v1/namespaces/namespaces/secrets/token", true),
+            ("GET /api/v1/namespaces/n/secrets", false),
+            ("GET /api/v1/namespaces/secrets/pods/a", false),
+            ("GET /apis/storage.k8s.io/v1/volumeattachments/a", false),
+            ("GET /apis/storage.k8s.io/v1/csidrivers/a", false),
+            ("PATCH /api/v1/persistentvolumes/a", false),
+            ("GET /version", false),
+        ];
+        for (line, is_stored) in table {
+            let (method, path) = line.split_once(' ').unwrap();
+            let found = classify(&method.parse().unwrap(), &path.parse().unwrap(), b"");
+            assert_eq!(found, is_stored.then(|| (Verb::Get, path.into())), "{line}");
+        }
+    }
+}

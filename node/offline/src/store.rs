@@ -1,0 +1,77 @@
+//! The stored objects in memory. An object that is known not to exist is stored as `null`, since a pod may name it as optional.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+/// The JSON of each object by its key, which is its path in the API.
+pub type Snapshot = BTreeMap<String, Bytes>;
+
+/// Clones share their content.
+#[derive(Clone, Default)]
+pub struct Store(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    objects: Snapshot,
+    generation: u64,
+}
+
+impl Store {
+    pub fn get(&self, key: &str) -> Option<Value> {
+        let text = self.0.lock().objects.get(key)?.clone();
+        serde_json::from_slice(&text).ok()
+    }
+
+    pub fn contains(&self, key: &str) -> bool {
+        self.0.lock().objects.contains_key(key)
+    }
+
+    /// Replaces the object.
+    pub fn put(&self, key: &str, object: Value) {
+        let text = compact(object);
+        let mut state = self.0.lock();
+        if state.objects.get(key) != Some(&text) {
+            state.objects.insert(key.to_owned(), text);
+            state.generation += 1;
+        }
+    }
+
+    /// Adds the object unless there is one, which may be newer.
+    pub fn add(&self, key: &str, object: Value) {
+        self.add_all(Snapshot::from([(key.to_owned(), compact(object))]));
+    }
+
+    /// As [`Self::add`], for the objects of an earlier run.
+    pub fn add_all(&self, objects: Snapshot) {
+        let mut state = self.0.lock();
+        for (key, text) in objects {
+            state.objects.entry(key).or_insert(text);
+        }
+        state.generation += 1;
+    }
+
+    /// Forgets the objects that are not needed, and returns the others.
+    pub fn retain(&self, is_needed: impl Fn(&str) -> bool) -> Snapshot {
+        let mut state = self.0.lock();
+        state.objects.retain(|key, _| is_needed(key));
+        state.objects.clone()
+    }
+
+    /// Grows whenever an object is added or changed.
+    pub fn generation(&self) -> u64 {
+        self.0.lock().generation
+    }
+}
+
+/// Leaves out the fields that change without a meaning for the node, which would cost writes to its disk.
+fn compact(mut object: Value) -> Bytes {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("managedFields");
+        metadata.remove("resourceVersion");
+    }
+    Bytes::copy_from_slice(object.to_string().as_bytes())
+}

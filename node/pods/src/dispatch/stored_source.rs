@@ -1,0 +1,64 @@
+//! The pods that the node has stored, which run until a master has listed the real ones.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::pod_set::PodSet;
+use node_core::spec;
+
+use super::{Handle, Pods};
+use crate::pod::{Desired, checkpoint};
+
+impl Pods {
+    /// The pods of the API that have not ended. They are the ones to store.
+    pub fn bound(&self) -> Vec<Arc<Pod>> {
+        let handles = self.handles.lock();
+        let active = handles.values().filter(|handle| handle.is_active());
+        let desired = active.map(|handle| handle.desired.borrow());
+        let bound = desired.filter(|desired| !desired.gone && !spec::is_static(&desired.pod));
+        bound.map(|desired| desired.pod.clone()).collect()
+    }
+
+    pub fn has_worker(&self, uid: &str) -> bool {
+        self.handles.lock().contains_key(uid)
+    }
+
+    /// The pods that have not stopped, each with the latest status of its worker, which no master may have heard of.
+    pub fn serving(&self) -> Vec<Arc<Pod>> {
+        let handles = self.handles.lock();
+        let active = handles
+            .values()
+            .filter(|handle| handle.is_active() && !handle.desired.borrow().gone);
+        active.map(Handle::with_local_status).collect()
+    }
+
+    /// Lets the stored pods restart and probe their containers, unless a master has listed the pods. Those whose sandbox was not
+    /// running at the agent's start, as after a reboot, start only with `start_stopped`.
+    pub async fn start_stored(&self, pods: Vec<Pod>, start_stopped: bool) {
+        let _listing = self.listing.lock().await;
+        if self.is_synced() {
+            return;
+        }
+        let mut handles = self.handles.lock();
+        for mut pod in pods {
+            let uid = spec::uid(&pod).to_owned();
+            let directory = self.deps.volumes.pod_dir(&uid);
+            // The checkpoint also knows what has happened during the outage, but a power cut may have lost it.
+            let saved = checkpoint::read(&directory).and_then(|saved| saved.status);
+            pod.status = saved.or(pod.status);
+            let pod = Arc::new(pod);
+            if let Some(handle) = handles.get(&uid) {
+                handle
+                    .desired
+                    .send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
+            } else if start_stopped && directory.exists() {
+                // A pod that has ended during the outage has no directory any more.
+                tracing::info!(
+                    pod = spec::format_pod(&pod),
+                    "starting a stored pod without a master"
+                );
+                handles.insert(uid, self.start(Desired::new(pod), None));
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The keys of the objects that the node stores for a pod.
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::objects::references;
+use node_core::spec;
+use node_offline::Store;
+
+/// The key of the Node's labels, which the node affinity of a PersistentVolume is checked against.
+pub(super) const NODE_LABELS: &str = "node-labels";
+/// Begins the key of a pod; its uid follows.
+pub(super) const PODS: &str = "pods/";
+
+/// The paths of the objects without which the pod cannot start. That of a PersistentVolume is known once its claim is stored.
+pub(super) fn needed_by(pod: &Pod, store: &Store) -> Vec<String> {
+    let (found, namespace) = (references(pod), spec::namespace(pod));
+    let path = |resource, name| format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
+    let mut keys = Vec::new();
+    keys.extend(
+        found
+            .config_maps
+            .iter()
+            .map(|name| path("configmaps", name)),
+    );
+    keys.extend(found.secrets.iter().map(|name| path("secrets", name)));
+    for name in &found.claims {
+        let key = path("persistentvolumeclaims", name);
+        let claim = store.get(&key).unwrap_or_default();
+        let volume = claim["spec"]["volumeName"].as_str();
+        keys.extend(volume.map(|name| format!("/api/v1/persistentvolumes/{name}")));
+        keys.push(key);
+    }
+    let class = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.runtime_class_name.as_ref());
+    keys.extend(class.map(|name| format!("/apis/node.k8s.io/v1/runtimeclasses/{name}")));
+    keys
+}

@@ -1,0 +1,36 @@
+//! Tells the node's network about an outage, and about the addresses and the readiness of the node's pods during it.
+
+use std::time::Duration;
+
+use node_core::pod_set::PodSet;
+use node_network::LocalEndpoints;
+use tokio::time::{Instant, sleep};
+
+use super::{Offline, PERIOD};
+
+/// Masters that have just returned still have the old addresses, and count the pods as not ready. They get this time to catch up.
+const HANDOVER: Duration = Duration::from_secs(30);
+
+/// Never returns.
+pub(super) async fn run(node: Offline) {
+    loop {
+        node.services.forget_local_endpoints();
+        node.goes_offline().await;
+        let mut last_offline = Instant::now();
+        while last_offline.elapsed() < HANDOVER {
+            let is_offline = node.is_offline();
+            node.policy_gate.set_offline(is_offline);
+            let local = LocalEndpoints {
+                node_name: &node.config.node_name,
+                pods: &node.pods.serving(),
+                are_preferred: is_offline && node.config.offline_key_file.is_some(),
+            };
+            node.services
+                .set_local_endpoints(&local, &node.config.data_dir);
+            sleep(PERIOD).await;
+            if is_offline || !node.pods.is_synced() || !node.services.is_listed() {
+                last_offline = Instant::now();
+            }
+        }
+    }
+}
