@@ -23,6 +23,9 @@ use crate::node_key::NodeKey;
 /// Why masters deny a request for the name of another machine.
 const NAME_IN_USE: &str = "NodeNameInUse";
 
+/// How long a request may wait for its certificate before another one is made, as the kubelet's.
+const ISSUE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15 * 60);
+
 /// What a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
@@ -127,7 +130,14 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
     };
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
     let made = api::with_heartbeat_timeout(api.create(&PostParams::default(), &expected)).await;
-    let certificate = issued(api, &made.map_err(refused)?.name_any(), &subject.node_name).await?;
+    let name = made.map_err(refused)?.name_any();
+    let issued = tokio::time::timeout(ISSUE_TIMEOUT, issued(api, &name, &subject.node_name));
+    let late = |_| {
+        EnrollError::Unavailable(format!(
+            "the request {name} was not approved and signed in time"
+        ))
+    };
+    let certificate = issued.await.map_err(late)??;
     Ok(Pair {
         certificate,
         key: key.serialize_pem(),

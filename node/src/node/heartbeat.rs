@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::disk::shortage_at;
 use super::readiness::Grace;
 use super::registration::Registration;
-use super::status::{LocalState, RuntimeView};
+use super::status::{LocalState, RuntimeView, events};
 use super::{readiness, status};
 
 /// How often it is looked at while it is not ready, or its status cannot be written.
@@ -65,6 +65,7 @@ struct Memory {
     runtime: RuntimeView,
     grace: Grace,
     write_fails: bool,
+    is_cordoned: bool,
 }
 
 impl Heartbeat {
@@ -123,6 +124,7 @@ impl Heartbeat {
         let response = memory.response.take();
         memory.response = response.filter(|response| is_recent && is_newer(response, &seen));
         let node = memory.response.clone().unwrap_or(seen);
+        self.record_cordon(&node, memory);
         let stored = node.status.clone().unwrap_or_default();
         // A runtime that is known to hang would only delay the report of it.
         if !problems.iter().any(|problem| problem.check == "runtime") {
@@ -155,7 +157,7 @@ impl Heartbeat {
                     self.recorder
                         .node(name, false, "Starting", "Starting kubelet.");
                 }
-                self.record_condition_events(&stored, &status);
+                self.record_events(&stored, &status);
                 memory.response = Some(Arc::new(response));
                 memory.written = Some((status, Instant::now()));
                 ready
@@ -201,35 +203,33 @@ impl Heartbeat {
             .await
     }
 
-    /// Events about conditions that changed, by the kubelet's names.
-    fn record_condition_events(&self, before: &NodeStatus, status: &NodeStatus) {
-        for condition in status.conditions.iter().flatten() {
-            let old = before
-                .conditions
-                .iter()
-                .flatten()
-                .find(|c| c.type_ == condition.type_);
-            if old.is_some_and(|o| o.status == condition.status) {
-                continue;
-            }
-            let reason = match (condition.type_.as_str(), condition.status.as_str()) {
-                ("MemoryPressure", "False") => "NodeHasSufficientMemory",
-                ("MemoryPressure", _) => "NodeHasInsufficientMemory",
-                ("DiskPressure", "False") => "NodeHasNoDiskPressure",
-                ("DiskPressure", _) => "NodeHasDiskPressure",
-                ("PIDPressure", "False") => "NodeHasSufficientPID",
-                ("PIDPressure", _) => "NodeHasInsufficientPID",
-                ("Ready", "True") => "NodeReady",
-                _ => "NodeNotReady",
-            };
-            let name = &self.config.node_name;
-            self.recorder.node(
-                name,
-                false,
-                reason,
-                format!("Node {name} status is now: {reason}"),
-            );
+    fn record_events(&self, before: &NodeStatus, status: &NodeStatus) {
+        let (name, boot_id) = (&self.config.node_name, &self.machine.boot_id);
+        if events::was_rebooted(before, boot_id) {
+            let message = format!("Node {name} has been rebooted, boot id: {boot_id}");
+            self.recorder.node(name, true, "Rebooted", message);
         }
+        for reason in events::changed_conditions(before, status) {
+            self.record_change(reason);
+        }
+    }
+
+    fn record_cordon(&self, node: &Node, memory: &mut Memory) {
+        let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+        match (
+            std::mem::replace(&mut memory.is_cordoned, is_cordoned),
+            is_cordoned,
+        ) {
+            (false, true) => self.record_change("NodeNotSchedulable"),
+            (true, false) => self.record_change("NodeSchedulable"),
+            _ => {}
+        }
+    }
+
+    fn record_change(&self, reason: &'static str) {
+        let name = &self.config.node_name;
+        let message = format!("Node {name} status is now: {reason}");
+        self.recorder.node(name, false, reason, message);
     }
 }
 
@@ -255,5 +255,32 @@ fn patch(status: &NodeStatus, stored: &NodeStatus) -> Value {
     for (name, amount) in status::extended_changes(status, stored) {
         patch["allocatable"][name] = json!(amount);
     }
+    // Another kernel or runtime may lack what the former one had.
+    let names = stored.capacity.iter().flatten().map(|(name, _)| name);
+    for name in names.filter(|name| name.starts_with("hugepages-")) {
+        if patch["capacity"].get(name).is_none() {
+            patch["capacity"][name] = Value::Null;
+            patch["allocatable"][name] = Value::Null;
+        }
+    }
+    patch["runtimeHandlers"] = json!(status.runtime_handlers);
+    patch["features"] = json!(status.features);
     patch
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_machine_no_longer_has_is_removed() {
+        let status = |value| serde_json::from_value::<NodeStatus>(value).unwrap();
+        let own = status(json!({"capacity": {"hugepages-2Mi": "0"}}));
+        let stored = status(json!({"capacity": {"hugepages-2Mi": "2Mi", "hugepages-1Gi": "1Gi"}}));
+        let expected = json!({
+            "capacity": {"hugepages-2Mi": "0", "hugepages-1Gi": null}, "allocatable": {"hugepages-1Gi": null},
+            "runtimeHandlers": null, "features": null,
+        });
+        assert_eq!(patch(&own, &stored), expected);
+    }
 }

@@ -37,6 +37,10 @@ const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 const CLUSTER_ID: &str = "store-cluster-id";
 /// Tells a cloud controller manager which of the machine's addresses are its InternalIPs.
 const PROVIDED_NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
+/// Without it, Kubernetes' controller attaches no volume to the node.
+const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// The labels that are restored whenever somebody changes them. Most charts select nodes by them.
+const PLATFORM_LABELS: [&str; 2] = ["kubernetes.io/os", "kubernetes.io/arch"];
 /// Just after a restore the settings may still be those of the snapshot. A Node that is missing for longer was deleted.
 const DELETED_AFTER: Duration = Duration::from_secs(60);
 
@@ -309,9 +313,7 @@ impl Registrar {
     }
 
     async fn create(&self, key: Option<&str>) -> kube::Result<Node> {
-        let attach = "volumes.kubernetes.io/controller-managed-attach-detach";
         let annotations = self.annotations(key).into_iter();
-        let annotations = annotations.chain([(attach, Some("true".into()))]);
         let annotations = annotations.filter_map(|(name, value)| Some((name.into(), value?)));
         let node = Node {
             metadata: ObjectMeta {
@@ -329,11 +331,12 @@ impl Registrar {
         Ok(node)
     }
 
-    /// Brings the agent's annotations up to date, and once in a run its labels. None if nothing had to be written.
+    /// Brings the agent's annotations up to date, and once in a run all its labels. None if nothing had to be written.
     async fn describe(&self, node: &Node, key: Option<&str>) -> kube::Result<Option<Node>> {
         let (mut labels, mut annotations) = (self.labels(), self.annotations(key));
         let is_labelled = *self.labelled.lock() == node.uid();
-        labels.retain(|name, value| !is_labelled && node.labels().get(name) != Some(value));
+        labels.retain(|name, _| !is_labelled || PLATFORM_LABELS.contains(&name.as_str()));
+        labels.retain(|name, value| node.labels().get(name) != Some(value));
         annotations.retain(|name, value| node.annotations().get(*name) != value.as_ref());
         let provider_id = spec::missing_provider_id(&self.config.kubelet, node);
         let mut described = None;
@@ -376,6 +379,7 @@ impl Registrar {
                 self_fence::ANNOTATION,
                 config.self_fence.then(|| "true".into()),
             ),
+            (CONTROLLER_ATTACHES, Some("true".into())),
             (node_key::ANNOTATION, key.map(str::to_owned)),
             (PROVIDED_NODE_IP, is_external.then(|| addresses.join(","))),
         ])

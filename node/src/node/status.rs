@@ -3,6 +3,7 @@
 //! Upstream: `pkg/kubelet/nodestatus`.
 
 mod conditions;
+pub(super) mod events;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,7 +221,8 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         boot_id: machine.boot_id.clone(),
         container_runtime_version: format!(
             "{}://{}",
-            runtime.version.runtime_name, runtime.version.runtime_version
+            runtime.version.runtime_name,
+            runtime.version.runtime_version.trim_start_matches('v')
         ),
         kernel_version: machine.kernel.clone(),
         kube_proxy_version: String::new(),
@@ -277,6 +279,7 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         Some((info.boot_id.clone(), info.kubelet_version.clone()))
     };
     let has_devices = |own: &Option<Quantities>, stored: &Option<Quantities>| {
+        // A webhook may scale CPU and memory on purpose, so those are only written again with the periodic report.
         let mut devices = own.iter().flatten().filter(|(name, _)| name.contains('/'));
         // The API writes 1000 as 1k.
         devices.all(|(name, count)| {

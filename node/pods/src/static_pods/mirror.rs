@@ -91,6 +91,10 @@ async fn apply(client: &kube::Client, node: Arc<Node>, change: &Change<'_>) -> k
     let (Change::Create(pod) | Change::Delete(pod)) = change;
     let pods: Api<Pod> = Api::namespaced(client.clone(), spec::namespace(pod));
     if let Change::Create(_) = change {
+        if node.metadata.deletion_timestamp.is_some() {
+            // The garbage collector would delete it again and again.
+            return Ok(());
+        }
         let (parameters, mirror) = (PostParams::default(), mirror_of(pod, &node));
         let created = api::with_heartbeat_timeout(pods.create(&parameters, &mirror));
         return created.await.map(drop);

@@ -1,0 +1,63 @@
+//! The Events about changes of the Node, with the kubelet's reasons. Pure.
+//!
+//! Upstream: `pkg/kubelet/nodestatus/setters.go`.
+
+use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
+
+/// The reasons for the conditions that have changed. A new Node that is not Ready yet is no news.
+pub(in crate::node) fn changed_conditions(
+    before: &NodeStatus,
+    now: &NodeStatus,
+) -> Vec<&'static str> {
+    let reason = |condition: &NodeCondition| {
+        let old = before
+            .conditions
+            .iter()
+            .flatten()
+            .find(|old| old.type_ == condition.type_);
+        if old.is_some_and(|old| old.status == condition.status) {
+            return None;
+        }
+        match (condition.type_.as_str(), condition.status.as_str()) {
+            ("MemoryPressure", "False") => Some("NodeHasSufficientMemory"),
+            ("MemoryPressure", _) => Some("NodeHasInsufficientMemory"),
+            ("DiskPressure", "False") => Some("NodeHasNoDiskPressure"),
+            ("DiskPressure", _) => Some("NodeHasDiskPressure"),
+            ("PIDPressure", "False") => Some("NodeHasSufficientPID"),
+            ("PIDPressure", _) => Some("NodeHasInsufficientPID"),
+            ("Ready", "True") => Some("NodeReady"),
+            _ => old.map(|_| "NodeNotReady"),
+        }
+    };
+    now.conditions.iter().flatten().filter_map(reason).collect()
+}
+
+/// Whether the status is of an earlier boot of the machine.
+pub(in crate::node) fn was_rebooted(before: &NodeStatus, boot_id: &str) -> bool {
+    let info = before.node_info.as_ref();
+    info.is_some_and(|info| !info.boot_id.is_empty() && info.boot_id != boot_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_node_has_neither_rebooted_nor_stopped_being_ready() {
+        let status = |ready: &str| -> NodeStatus {
+            let conditions = [json!({"type": "Ready", "status": ready})];
+            serde_json::from_value(json!({"conditions": conditions, "nodeInfo": {"bootID": "1"}}))
+                .unwrap()
+        };
+        let (new, ready, not_ready) = (NodeStatus::default(), status("True"), status("False"));
+        assert!(changed_conditions(&new, &not_ready).is_empty());
+        assert!(changed_conditions(&ready, &ready).is_empty());
+        assert_eq!(changed_conditions(&not_ready, &ready), ["NodeReady"]);
+        assert_eq!(changed_conditions(&ready, &not_ready), ["NodeNotReady"]);
+        assert!(
+            was_rebooted(&ready, "2") && !was_rebooted(&ready, "1") && !was_rebooted(&new, "2")
+        );
+    }
+}
