@@ -30,6 +30,10 @@ impl Enrolled {
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
         loop {
             match self.join(server).await {
+                Err(error @ EnrollError::Unreachable { .. }) if lacks_port(server) => {
+                    let fix = "--server has no port, so 443 is used; masters listen on 6443";
+                    check.fail_with_fix(error, fix);
+                }
                 Err(error) if error.is_transient() => check.fail(error),
                 outcome => return outcome.inspect(|()| check.pass()),
             }
@@ -126,6 +130,11 @@ impl Enrolled {
         servers.reconnect();
         Ok(())
     }
+}
+
+fn lacks_port(server: &str) -> bool {
+    let uri = server.parse::<http::Uri>();
+    uri.is_ok_and(|uri| uri.port().is_none())
 }
 
 /// A client of the API that trusts this CA alone.
