@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
 # A master on a virtual machine with Debian 13: systemd's cgroups, SCTP, graceful shutdown, a power cut and a full disk.
+# Then an agent on the same machine, which boots without a master. VM_SCENARIOS=master or VM_SCENARIOS=offline runs one of the two.
 # It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 . tests/vm/machine.sh
 . tests/vm/node.sh
+. tests/vm/offline.sh
 . tests/vm/shutdown.sh
+
+: "${VM_SCENARIOS:=master offline}"
 
 # In seconds, for emulation on a busy host.
 WAIT_TIMEOUT=1200
@@ -41,7 +45,7 @@ equal() { [ "$1" = "$2" ] || { echo "expected '$1', got '$2'"; return 1; }; }
 # On the host, where it is not emulated.
 kubectl() {
     beside timeout --foreground 120 kubectl --kubeconfig "$MACHINE/kubeconfig" --cache-dir "$MACHINE/kube-cache" \
-        --server https://127.0.0.1:6443 "$@"
+        --server "https://127.0.0.1:${API_PORT:-6443}" "$@"
 }
 
 print_journal() {
@@ -99,9 +103,13 @@ check_recovery() {
     check_workloads
 }
 
+install_deb() {
+    step "Installing the deb" run 'dpkg --install /mnt/xebec.deb && install -D -m 644 -t /var/lib/xebec/agent/images /mnt/xebec-example.tar'
+}
+
 install_xebec() {
     step "Checking that it has cgroup v2" run 'test -e /sys/fs/cgroup/cgroup.controllers'
-    step "Installing the deb" run 'dpkg --install /mnt/xebec.deb && install -D -m 644 -t /var/lib/xebec/agent/images /mnt/xebec-example.tar'
+    install_deb
     step "xebec install server" run 'xebec install server'
     run 'cat /var/lib/xebec/server/admin.kubeconfig' >"$MACHINE/kubeconfig"
     wait_until "the node is Ready" node_is_ready
@@ -118,6 +126,22 @@ nothing_is_left() {
         pgrep --list-full containerd | grep xebec
         { cat /proc/mounts; losetup --list; ip -brief link; ip netns list; nft list tables; } | grep -iE "xebec|kubelet|cni-|veth"
         true') && equal '' "$left"
+}
+
+check_master() {
+    install_xebec
+    check_cgroups
+    check_sctp
+    check_cancelled_shutdown
+    check_reboot
+
+    # The next boots are those of a minimal Debian.
+    step "Removing D-Bus and logind" run 'systemctl --quiet mask dbus.socket dbus.service systemd-logind.service && sync /etc/systemd/system'
+    step "Cutting the power" cut_power
+    boot
+    check_recovery
+    check_reboot
+    check_full_disk
 }
 
 if [[ $$ != 1 || ${1-} != --init ]]; then
@@ -140,20 +164,10 @@ step "Preparing the machine" build
 step "Preparing the deb and the example's image" share_files
 boot
 wait_for_boot
-install_xebec
-check_cgroups
-check_sctp
-check_cancelled_shutdown
-check_reboot
-
-# The next boots are those of a minimal Debian.
-step "Removing D-Bus and logind" run 'systemctl --quiet mask dbus.socket dbus.service systemd-logind.service && sync /etc/systemd/system'
-step "Cutting the power" cut_power
-boot
-check_recovery
-check_reboot
-check_full_disk
-
-step "xebec uninstall --purge" run 'xebec uninstall --purge'
-wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
+for scenario in $VM_SCENARIOS; do
+    "check_$scenario"
+    step "xebec uninstall --purge" run 'xebec uninstall --purge'
+    wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
+done
+step "Checking that Xebec never panicked" run '! journalctl --no-pager --identifier xebec | grep "panicked at "'
 echo "==> Passed in $SECONDS s"
