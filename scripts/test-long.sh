@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install node-simulation containerd upgrade import clients load cargo-install vm chaos)
+all=(simulation install node-simulation containerd kubelet upgrade import clients load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -11,6 +11,13 @@ chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
 run_chaos() { # run_chaos PART FLAG...
     cargo build --profile quick "${TEST_TARGETS[@]}" &&
         scripts/sandbox.sh "$CARGO_TARGET_DIR/quick/chaos" run --minutes "$CHAOS_MINUTES" --data-dir "$CARGO_TARGET_DIR/$1" "${@:2}"
+}
+
+compare_with_kubelet() {
+    local kubelet=${KUBELET:-$TOOLS/kubernetes/bin/kubelet}
+    [ -x "$kubelet" ] || { echo "error: $kubelet is missing: install micromamba, or name a kubelet in KUBELET" >&2; return 1; }
+    python3 -B tests/kubelet/compare.py --xebec "$CARGO_TARGET_DIR/quick/xebec" --kubelet "$kubelet" \
+        --results "$CARGO_TARGET_DIR/kubelet" "${SCENARIOS-}"
 }
 
 run_part() {
@@ -22,6 +29,13 @@ run_part() {
         for version in 1.7 2; do
             programs=$(scripts/setup-containerd.sh $version) && PATH=$programs:$PATH scripts/test.sh --profile containerd || status=1
         done
+        return $status
+        ;;
+    kubelet)
+        local programs status=0
+        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && programs=$(scripts/setup-containerd.sh 1.7) || return
+        compare_with_kubelet || status=1
+        PATH=$programs:$PATH compare_with_kubelet || status=1
         return $status
         ;;
     install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
