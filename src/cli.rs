@@ -521,11 +521,8 @@ fn host_name(text: &str) -> Result<String, &'static str> {
 
 /// A truth value as Go reads it.
 fn boolean(text: &str) -> anyhow::Result<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => anyhow::bail!("{text:?} is neither true nor false"),
-    }
+    component_helpers::parse_bool(text)
+        .ok_or_else(|| anyhow::anyhow!("{text:?} is neither true nor false"))
 }
 
 /// Flags that concern what is written to standard error.

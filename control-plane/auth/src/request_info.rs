@@ -167,7 +167,7 @@ fn resource_verb(method: &Method) -> &'static str {
 fn wants_watch(query: &str) -> bool {
     query_values(query, "watch")
         .next()
-        .is_some_and(|v| !matches!(v.as_ref(), "0" | "false" | "f" | "F" | "False" | "FALSE"))
+        .is_some_and(|v| api_machinery::query_bool(&v))
 }
 
 /// The name that a field selector `metadata.name=NAME` pins a list to: authorization treats it as the object's name.

@@ -149,11 +149,7 @@ fn revised(stored: &Value, default: &Value) -> Option<Value> {
 }
 
 fn auto_update(object: &Value) -> Option<bool> {
-    match object.annotation(AUTO_UPDATE)? {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
-    }
+    api_machinery::parse_bool(object.annotation(AUTO_UPDATE)?)
 }
 
 fn object(kind: &str, name: &str, spec: &Value) -> Value {

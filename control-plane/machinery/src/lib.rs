@@ -39,7 +39,7 @@ pub use apply::{
 pub use columns::ColumnSet;
 pub use component_helpers::{
     DurationError, Quantity, QuantityError, QuantityFormat, Schedule, ScheduleError,
-    canonical_quantity, format_duration, is_time_zone, parse_duration,
+    canonical_quantity, format_duration, is_time_zone, parse_bool, parse_duration, query_bool,
 };
 pub use discovery::{
     AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroup, ApiGroupDiscoveryList, ApiGroupList,

@@ -5,6 +5,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers`.
 
+mod boolean;
 mod cron;
 mod duration;
 mod operator;
@@ -13,6 +14,7 @@ mod quantity;
 mod quote;
 pub mod resource;
 
+pub use boolean::{parse_bool, query_bool};
 pub use cron::{Schedule, ScheduleError, is_time_zone};
 pub use duration::{DurationError, format_duration, parse_duration, parse_strfmt_duration};
 pub use operator::Operator;

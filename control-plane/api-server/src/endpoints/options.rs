@@ -5,7 +5,7 @@
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
 use admission::DeleteOptions;
-use api_machinery::{FieldError, FieldPath, Status};
+use api_machinery::{FieldError, FieldPath, Status, parse_bool, query_bool};
 use auth::query_pairs;
 use http::HeaderMap;
 use http::header::USER_AGENT;
@@ -54,11 +54,6 @@ pub(crate) struct Query {
     pub orphan_dependents: Option<bool>,
 }
 
-// The conversion of upstream's query decoder: anything but these two means yes.
-fn truth(text: &str) -> bool {
-    !matches!(text.to_ascii_lowercase().as_str(), "false" | "0")
-}
-
 /// Whether JSON is indented: as `pretty` says, and otherwise for programs that show it to people.
 pub(crate) fn is_pretty(raw: &str, headers: &HeaderMap) -> bool {
     const AGENTS: [&[u8]; 3] = [b"curl", b"Wget", b"Mozilla/5.0"];
@@ -66,7 +61,7 @@ pub(crate) fn is_pretty(raw: &str, headers: &HeaderMap) -> bool {
         && let Some((_, value)) = query_pairs(raw).find(|(key, _)| key == "pretty")
         && !value.is_empty()
     {
-        return matches!(&*value, "1" | "t" | "T" | "true" | "True" | "TRUE");
+        return parse_bool(&value) == Some(true);
     }
     let agent = headers.get(USER_AGENT).map(|agent| agent.as_bytes());
     agent.is_some_and(|agent| AGENTS.iter().any(|start| agent.starts_with(start)))
@@ -95,17 +90,16 @@ impl Query {
         let mut seen = Vec::new();
         for (key, value) in query_pairs(raw) {
             // Of a repeated parameter the first counts, as it does for authorization.
-            if seen.contains(&key) && key != "dryRun" {
+            if seen.contains(&key) {
                 continue;
             }
-            seen.push(key.clone());
             let text = value.as_ref();
             match key.as_ref() {
                 "labelSelector" => query.label_selector = value.into_owned(),
                 "fieldSelector" => query.field_selector = value.into_owned(),
-                "watch" => query.watch = truth(text),
-                "allowWatchBookmarks" => query.allow_watch_bookmarks = truth(text),
-                "sendInitialEvents" => query.send_initial_events = Some(truth(text)),
+                "watch" => query.watch = query_bool(text),
+                "allowWatchBookmarks" => query.allow_watch_bookmarks = query_bool(text),
+                "sendInitialEvents" => query.send_initial_events = Some(query_bool(text)),
                 "timeoutSeconds" => {
                     query.timeout_seconds = number::<i64>(text)?.map(|n| n.max(0).unsigned_abs())
                 }
@@ -117,15 +111,20 @@ impl Query {
                 "resourceVersionMatch" => query.resource_version_match = value.into_owned(),
                 "includeObject" => query.include_object = value.into_owned(),
                 "timeout" => query.timeout = value.into_owned(),
-                "dryRun" => query.dry_run.push(value.into_owned()),
+                "dryRun" => {
+                    query.dry_run.push(value.into_owned());
+                    continue;
+                }
                 "fieldManager" => query.field_manager = value.into_owned(),
                 "fieldValidation" => query.field_validation = value.into_owned(),
-                "force" => query.force = Some(truth(text)),
+                "force" => query.force = Some(query_bool(text)),
                 "gracePeriodSeconds" => query.grace_period_seconds = number(text)?,
                 "propagationPolicy" => query.propagation_policy = Some(value.into_owned()),
-                "orphanDependents" => query.orphan_dependents = Some(truth(text)),
-                _ => {}
+                "orphanDependents" => query.orphan_dependents = Some(query_bool(text)),
+                // Unknown names are not remembered, so `seen` stays short.
+                _ => continue,
             }
+            seen.push(key);
         }
         Ok(query)
     }

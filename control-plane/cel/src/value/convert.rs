@@ -42,11 +42,7 @@ pub(crate) fn convert<'v>(value: &Value<'v>, to: &'static str) -> Result<Value<'
         "uint" => uint(value)?,
         "double" => double(value),
         "bool" => match value {
-            Value::String(text) => match &**text {
-                "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(Value::Bool(true)),
-                "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(Value::Bool(false)),
-                _ => None,
-            },
+            Value::String(text) => api_machinery::parse_bool(text).map(Value::Bool),
             Value::Bool(_) => Some(value.clone()),
             _ => None,
         },

@@ -6,8 +6,6 @@ use serde_json::Value;
 use api_machinery::pod_references;
 
 const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
-/// What Go reads as `true`.
-const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
 const EPHEMERAL: &str = "ephemeralContainers";
 /// Lists of containers, and what upstream calls their elements.
 const CONTAINERS: [(&str, &str); 3] = [
@@ -28,7 +26,7 @@ pub(super) enum Part {
 /// The message about the first Secret that the account does not list.
 pub(super) fn check(account: &Value, pod: &Value, part: Part) -> Result<(), String> {
     let annotation = account.text(&["metadata", "annotations", ANNOTATION]);
-    if !TRUE.contains(&annotation) {
+    if api_machinery::parse_bool(annotation) != Some(true) {
         return Ok(());
     }
     let mut rejection = None;

@@ -2,7 +2,7 @@
 //! of the request's parameters.
 
 use admission::Operation;
-use api_machinery::Status;
+use api_machinery::{Status, query_bool};
 use auth::query_pairs;
 use serde_json::{Map, Value};
 
@@ -64,7 +64,7 @@ fn document(kind: &str, parameters: Parameters, query: &str) -> Value {
         let value = match form {
             Form::Flag => given
                 .next()
-                .filter(|(_, text)| !matches!(text.to_ascii_lowercase().as_str(), "false" | "0"))
+                .filter(|(_, text)| query_bool(text))
                 .map(|_| true.into()),
             Form::Text => given
                 .next()

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, Reason, Status};
+use api_machinery::{ObjectExt, Reason, Status, query_bool};
 use auth::{RequestInfo, query_pairs};
 use bytes::Bytes;
 use dialer::{AllowedAddress, Target};
@@ -21,17 +21,14 @@ use crate::registry::Resource;
 const DEFAULT_PORT: u16 = 10250;
 /// In which order a node's addresses are tried.
 const ADDRESS_TYPES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
-/// Parameters of `log` that the agent understands.
-const LOG_PARAMETERS: [&str; 9] = [
-    "follow",
-    "previous",
+/// Parameters of `log` that the agent understands: the booleans, and the others.
+const LOG_FLAGS: [&str; 3] = ["follow", "previous", "timestamps"];
+const LOG_PARAMETERS: [&str; 5] = [
     "sinceSeconds",
     "sinceTime",
-    "timestamps",
     "tailLines",
     "limitBytes",
     "stream",
-    "insecureSkipTLSVerifyBackend",
 ];
 /// Parameters of `exec` and `attach`: the API's name, the agent's name.
 const STREAM_PARAMETERS: [(&str, &str); 4] = [
@@ -52,10 +49,7 @@ pub(super) async fn log(
     if pod.text(&["spec", "nodeName"]).is_empty() {
         return Ok(Response::text(StatusCode::OK, ""));
     }
-    let pairs = query_pairs(&cx.raw_query)
-        .filter(|(key, _)| LOG_PARAMETERS.contains(&key.as_ref()))
-        .map(|(key, value)| (key.into_owned(), value.into_owned()))
-        .collect::<Vec<_>>();
+    let pairs = log_parameters(&cx.raw_query);
     let path = path("containerLogs", &pod, Some(&container), &pairs);
     let client = WebSocketClient::of(cx).await?;
     let mut response = forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, true).await?;
@@ -87,17 +81,7 @@ pub(super) async fn stream(
     }
     scheduled(&pod)?;
     let container = container(&pod, parameter(cx, "container").as_deref())?;
-    let mut pairs = Vec::new();
-    for (key, value) in query_pairs(&cx.raw_query) {
-        let own = STREAM_PARAMETERS.iter().find(|(api, _)| *api == key);
-        match own {
-            Some((_, agent)) if matches!(value.as_ref(), "true" | "1" | "") => {
-                pairs.push(((*agent).to_owned(), "1".to_owned()));
-            }
-            None if key == "command" => pairs.push(("command".into(), value.into_owned())),
-            _ => {}
-        }
-    }
+    let pairs = stream_parameters(&cx.raw_query);
     let path = path(verb, &pod, Some(&container), &pairs);
     forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, false).await
 }
@@ -126,6 +110,34 @@ fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
         ..cx.info.clone()
     };
     core.authorize(&cx.user, &info)
+}
+
+/// Of a repeated parameter the first counts, as it does for admission.
+fn is_set(query: &str, flag: &str) -> bool {
+    query_pairs(query)
+        .find(|(key, _)| key == flag)
+        .is_some_and(|(_, value)| query_bool(&value))
+}
+
+fn named_pairs(query: &str, names: &[&str]) -> impl Iterator<Item = (String, String)> {
+    query_pairs(query)
+        .filter(|(key, _)| names.contains(&key.as_ref()))
+        .map(|(key, value)| (key.into_owned(), value.into_owned()))
+}
+
+/// The agent gets booleans in one spelling, whichever the client chose.
+fn log_parameters(query: &str) -> Vec<(String, String)> {
+    let flags = LOG_FLAGS.into_iter().filter(|flag| is_set(query, flag));
+    let flags = flags.map(|flag| (flag.to_owned(), "true".to_owned()));
+    flags.chain(named_pairs(query, &LOG_PARAMETERS)).collect()
+}
+
+fn stream_parameters(query: &str) -> Vec<(String, String)> {
+    let flags = STREAM_PARAMETERS
+        .into_iter()
+        .filter(|(api, _)| is_set(query, api));
+    let flags = flags.map(|(_, agent)| (agent.to_owned(), "1".to_owned()));
+    named_pairs(query, &["command"]).chain(flags).collect()
 }
 
 fn parameter(cx: &Context, key: &str) -> Option<String> {
@@ -311,6 +323,23 @@ mod tests {
         assert_eq!(
             container(&two, None).expect_err("two").message,
             "a container name must be specified for pod p, choose one of: [c d]"
+        );
+    }
+
+    #[test]
+    fn the_agent_gets_booleans_in_one_spelling() {
+        let text = |pairs: Vec<(String, String)>| {
+            Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}")))
+        };
+        let exec = "command=ls&stdout=True&stderr&tty=False&stdin=0&stdin=1";
+        assert_eq!(
+            text(stream_parameters(exec)),
+            ["command=ls", "output=1", "error=1"]
+        );
+        let log = "follow=False&timestamps=True&tailLines=1";
+        assert_eq!(
+            text(log_parameters(log)),
+            ["timestamps=true", "tailLines=1"]
         );
     }
 }
