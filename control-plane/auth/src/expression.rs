@@ -2,7 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/authentication/cel`, `staging/src/k8s.io/apiserver/pkg/authorization/cel`.
 
-use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, Program, Type};
+use cel::{Activation, Budget, Environment, EscapedJson, LIMIT_PER_OBJECT, Program, Schema, Type};
 use config_files::{ConfigError, require};
 use serde_json::Value;
 
@@ -22,6 +22,13 @@ impl Variable {
             Self::Claims => "claims",
             Self::User => "user",
             Self::Request => "request",
+        }
+    }
+
+    fn schema(self) -> Option<&'static dyn Schema> {
+        match self {
+            Self::Claims | Self::User => Some(&EscapedJson),
+            Self::Request => None,
         }
     }
 
@@ -122,7 +129,8 @@ impl Expression {
     }
 
     pub fn evaluate(&self, input: &Value) -> Result<Value, EvaluationError> {
-        let activation = Activation::new().json(self.variable.name(), input, None);
+        let activation =
+            Activation::new().json(self.variable.name(), input, self.variable.schema());
         let value = self
             .program
             .evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
@@ -141,6 +149,40 @@ impl Expression {
         EvaluationError {
             text: self.text.clone(),
             reason,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn names_may_be_escaped_at_any_depth() {
+        let input = json!({"act-as": null, "a.io": {"namespace": [{"b/c": 1}]}, "extra": {"a.io/b": ["c"]}});
+        for (variable, text) in [
+            (
+                Variable::Claims,
+                "has(claims.act__dash__as) && 'act-as' in claims",
+            ),
+            (
+                Variable::Claims,
+                "claims.a__dot__io.__namespace__[0].b__slash__c == 1",
+            ),
+            (
+                Variable::Claims,
+                "claims['a.io'].all(key, key == 'namespace')",
+            ),
+            (
+                Variable::Claims,
+                "claims.?a__dot__io.hasValue() && !has(claims.a__dash__io)",
+            ),
+            (Variable::User, "user.extra.a__dot__io__slash__b == ['c']"),
+        ] {
+            let rule = Expression::condition(text, variable).expect(text);
+            assert_eq!(rule.holds(&input), Ok(true), "{text}");
         }
     }
 }

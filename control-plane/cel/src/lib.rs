@@ -61,7 +61,7 @@ pub use estimate::Range;
 pub use names::{escape, unescape};
 pub use program::Program;
 pub use regexp::{Regexp, RegexpError};
-pub use schema::{ListKind, Resource, Schema, Shape, smallest_size};
+pub use schema::{EscapedJson, ListKind, Resource, Schema, Shape, smallest_size};
 pub use source::Issues;
 pub use types::{LibraryType, Object, Type};
 pub use value::{List, Map, Text, Value};

@@ -68,6 +68,31 @@ pub enum Shape<'s> {
     IntOrString,
     /// No type, `x-kubernetes-preserve-unknown-fields`: expressions cannot reach it, but it counts when objects are compared.
     Unknown,
+    /// Any JSON. In all maps within it, a key may be written with the escapes of properties.
+    Any,
+}
+
+/// The schema of a token's claims and of a user in login rules: `claims.act__dash__as` is the claim `act-as`.
+pub struct EscapedJson;
+
+impl Schema for EscapedJson {
+    fn shape(&self) -> Shape<'_> {
+        Shape::Any
+    }
+
+    fn property(&self, _: &str) -> Option<&dyn Schema> {
+        Some(self)
+    }
+
+    fn for_each_required(&self, _: &mut dyn FnMut(&str, &dyn Schema)) {}
+
+    fn is_nullable(&self) -> bool {
+        true
+    }
+
+    fn max_size(&self) -> Option<i64> {
+        None
+    }
 }
 
 /// `x-kubernetes-list-type`. It decides what `==` and `+` mean.
@@ -96,7 +121,7 @@ pub fn smallest_size<S: Schema + ?Sized>(schema: &S) -> i64 {
         Shape::DateTime => 21,
         Shape::Boolean => 4,
         Shape::Number | Shape::Integer | Shape::IntOrString => 1,
-        Shape::Unknown => 0,
+        Shape::Unknown | Shape::Any => 0,
     }
 }
 
@@ -212,7 +237,12 @@ pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
             given.unwrap_or_else(|| (REQUEST - 2) / (items.smallest_size() + 1))
         }
         Shape::Map(values) => given.unwrap_or_else(|| (REQUEST - 2) / (values.smallest_size() + 6)),
-        Shape::Object | Shape::Number | Shape::Integer | Shape::Boolean | Shape::Unknown => 0,
+        Shape::Object
+        | Shape::Number
+        | Shape::Integer
+        | Shape::Boolean
+        | Shape::Unknown
+        | Shape::Any => 0,
     };
     most as u64
 }

@@ -161,6 +161,7 @@ impl<'s> Type<'s> {
             Shape::Integer => Type::Int,
             Shape::Boolean => Type::Bool,
             Shape::IntOrString => Type::Dyn,
+            Shape::Any => Type::Dyn,
             Shape::Unknown => return None,
         })
     }

@@ -46,10 +46,13 @@ fn typed<'v>(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error>
         };
     }
     Ok(match (schema.shape(), json) {
-        (Shape::Object | Shape::Map(_), Json::Object(fields)) => {
+        (Shape::Object | Shape::Map(_) | Shape::Any, Json::Object(fields)) => {
             Value::Map(Map::Json(fields, Some(schema)))
         }
-        (Shape::List(..), Json::Array(items)) => Value::List(List::Json(items, Some(schema))),
+        (Shape::List(..) | Shape::Any, Json::Array(items)) => {
+            Value::List(List::Json(items, Some(schema)))
+        }
+        (Shape::Any, scalar) => untyped(scalar),
         (Shape::String | Shape::IntOrString, Json::String(text)) => Value::text(text.as_str()),
         (shape, Json::String(text)) => return formatted(shape, text),
         (Shape::Integer | Shape::IntOrString, Json::Number(number)) if number.is_i64() => {

@@ -97,6 +97,7 @@ impl<'v> List<'v> {
 fn items_schema(schema: &dyn Schema) -> Option<&dyn Schema> {
     match schema.shape() {
         Shape::List(items, _) => Some(items),
+        Shape::Any => Some(schema),
         _ => None,
     }
 }

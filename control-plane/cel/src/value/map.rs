@@ -147,6 +147,9 @@ impl<'v> Map<'v> {
                     None => Ok(None),
                 }
             }
+            Map::Json(_, Some(schema)) if matches!(schema.shape(), Shape::Any) => {
+                self.plain(unescape(name).as_deref().unwrap_or(name))
+            }
             Map::Json(..) => self.plain(name),
             Map::Owned(entries) => Ok(entries.find(&Key::String(name.into()))),
         }
@@ -164,6 +167,7 @@ impl<'v> Map<'v> {
                 };
                 match (schema.shape(), json) {
                     (Shape::Map(values), _) => from_json(json, Some(values)).map(Some),
+                    (Shape::Any, _) => from_json(json, Some(schema)).map(Some),
                     (_, Json::Null) => Ok(None),
                     _ => property(schema, name)
                         .map(|schema| from_json(json, Some(schema)))
