@@ -17,23 +17,40 @@ pub const LIMIT_PER_OBJECT: u64 = 10_000_000;
 /// What the match conditions of one webhook or policy may cost together.
 pub const LIMIT_OF_MATCH_CONDITIONS: u64 = 2_500_000;
 
+/// The steps of all evaluations that share a budget: about two seconds. They count the work that upstream's costs leave out.
+const STEPS_PER_BUDGET: u64 = 400_000_000;
+
 /// What is left for several evaluations together.
 #[derive(Debug)]
 pub struct Budget {
     left: u64,
+    steps: u64,
 }
 
 impl Budget {
     pub fn new(limit: u64) -> Budget {
-        Budget { left: limit }
+        Budget {
+            left: limit,
+            steps: 0,
+        }
     }
 
     pub fn left(&self) -> u64 {
         self.left
     }
 
-    pub(crate) fn take(&mut self, cost: u64) -> Result<(), Error> {
-        match self.left.checked_sub(cost) {
+    /// The work so far, in steps of some five nanoseconds.
+    pub fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    pub(crate) fn take(&mut self, cost: u64, steps: u64) -> Result<(), Error> {
+        self.steps += steps;
+        match self
+            .left
+            .checked_sub(cost)
+            .filter(|_| self.steps <= STEPS_PER_BUDGET)
+        {
             Some(left) => {
                 self.left = left;
                 Ok(())

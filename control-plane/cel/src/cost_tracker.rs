@@ -31,6 +31,10 @@ impl CostTracker {
         }
     }
 
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps.min(MAX_STEPS)
+    }
+
     pub(crate) fn cost(&self) -> u64 {
         self.cost
     }

@@ -36,7 +36,7 @@ pub use addresses::Cidr;
 pub(crate) use format::check_format;
 pub use formats::Format;
 pub(crate) use operators::{index, optional_index};
-pub(crate) use patterns::{Pattern, compile_pattern, match_pattern};
+pub(crate) use patterns::{Pattern, STEPS_PER_SIZE, compile_pattern, match_pattern};
 pub(crate) use signature::Overload;
 pub use urls::Url;
 pub use versions::Semver;

@@ -18,9 +18,12 @@ mod fold;
 mod plan;
 mod run;
 
+use plan::Patterns;
+
 /// An expression that can be evaluated. It does not change: share it in an `Arc`.
 pub struct Program {
     node: Node,
+    pattern_steps: usize,
 }
 
 impl fmt::Debug for Program {
@@ -67,6 +70,8 @@ struct CallNode {
 struct MatchNode {
     pattern: Pattern,
     compiled: crate::regexp::Regexp,
+    /// What each byte of the text counts for, beyond the usual.
+    steps_per_byte: usize,
     arguments: Box<[Node]>,
 }
 
@@ -91,6 +96,11 @@ struct BindNode {
 }
 
 impl Program {
+    /// The work of compiling its regular expressions, in the unit of [`Budget::steps`].
+    pub fn pattern_steps(&self) -> u64 {
+        self.pattern_steps as u64
+    }
+
     /// Evaluates the expression. What it costs is taken from the budget.
     pub fn evaluate<'v>(
         &'v self,
@@ -114,8 +124,8 @@ impl Program {
             budget,
         };
         let result = machine.run(&self.node);
-        let cost = machine.tracker.cost();
-        budget.take(cost)?;
+        let (cost, steps) = (machine.tracker.cost(), machine.tracker.steps());
+        budget.take(cost, steps)?;
         result
     }
 }
@@ -123,7 +133,11 @@ impl Program {
 impl Checked<'_> {
     /// Makes the expression ready to run. An error where a part that is always the same cannot be evaluated.
     pub fn program(&self) -> Result<Program, Error> {
-        let node = plan::plan(&self.expression)?;
-        Ok(Program { node })
+        plan::plan(&self.expression, Patterns::Unlimited)
+    }
+
+    /// The same for a device selector. Tenants write these and the scheduler runs them, so their regular expressions have a lower limit.
+    pub fn selector_program(&self) -> Result<Program, Error> {
+        plan::plan(&self.expression, Patterns::Limited)
     }
 }

@@ -33,7 +33,7 @@ const MAX_SIZE: usize = 100_000;
 /// The size of most patterns.
 const SMALL_SIZE: usize = 1_000;
 /// What compiling a pattern counts for, for each unit of its size.
-const STEPS_PER_SIZE: usize = 16;
+pub(crate) const STEPS_PER_SIZE: usize = 16;
 
 /// Which of the functions a compiled pattern serves.
 #[derive(Clone, Copy, Debug)]

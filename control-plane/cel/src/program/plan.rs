@@ -1,23 +1,58 @@
 //! From a checked expression to a program. What is always the same is evaluated here, once.
 
-use super::{BindNode, CallNode, FoldNode, MatchNode, MessageNode, Node};
+use super::{BindNode, CallNode, FoldNode, MatchNode, MessageNode, Node, Program};
 use crate::activation::LIMIT_PER_EVALUATION;
 use crate::ast::{Expression, Fold, Kind};
 use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::functions::{Pattern, compile_pattern, function, is_conversion, type_of_name};
+use crate::functions::{
+    Pattern, STEPS_PER_SIZE, compile_pattern, function, is_conversion, type_of_name,
+};
+use crate::regexp::Regexp;
 use crate::value::{Key, OwnedMap, Value};
 
-pub(super) fn plan(expression: &Expression) -> Result<Node, Error> {
-    Planner { locals: Vec::new() }.plan(expression)
+/// The work of compiling all patterns of one expression, where it is limited: that of about 60,000 states.
+const PATTERN_STEPS_LIMIT: usize = 1_000_000;
+/// A match may keep many states active for each byte. So many of a pattern's states count as one step.
+const STATES_PER_STEP: usize = 16;
+
+/// Whether the constant patterns of an expression share a limit, and their matches are charged by size.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Patterns {
+    Unlimited,
+    Limited,
+}
+
+pub(super) fn plan(expression: &Expression, patterns: Patterns) -> Result<Program, Error> {
+    let mut planner = Planner {
+        locals: Vec::new(),
+        patterns,
+        pattern_steps: 0,
+    };
+    Ok(Program {
+        node: planner.plan(expression)?,
+        pattern_steps: planner.pattern_steps,
+    })
 }
 
 struct Planner<'e> {
     /// Names that macros give; a value's position on the stack is that of its name here.
     locals: Vec<&'e str>,
+    patterns: Patterns,
+    pattern_steps: usize,
 }
 
 impl<'e> Planner<'e> {
+    fn charge_pattern(&mut self, steps: usize) -> Result<(), Error> {
+        self.pattern_steps += steps;
+        if self.patterns == Patterns::Limited && self.pattern_steps > PATTERN_STEPS_LIMIT {
+            return Err(
+                "the regular expressions are too large: use fewer, or shorter repeats".into(),
+            );
+        }
+        Ok(())
+    }
+
     fn boxed(&mut self, expression: &'e Expression) -> Result<Box<Node>, Error> {
         self.plan(expression).map(Box::new)
     }
@@ -155,10 +190,17 @@ impl<'e> Planner<'e> {
         if let Some(pattern) = Pattern::of(name)
             && let Some(Node::Constant(Value::String(text))) = arguments.get(1)
         {
+            self.charge_pattern(Regexp::steps_to_read(text))?;
             let compiled = compile_pattern(text)?;
+            self.charge_pattern(compiled.size() * STEPS_PER_SIZE)?;
+            let steps_per_byte = match self.patterns {
+                Patterns::Limited => compiled.size() / STATES_PER_STEP,
+                Patterns::Unlimited => 0,
+            };
             return Ok(Node::Match(Box::new(MatchNode {
                 pattern,
                 compiled,
+                steps_per_byte,
                 arguments,
             })));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::{BindNode, CallNode, Node};
+use super::{BindNode, CallNode, MatchNode, Node};
 use crate::activation::{Activation, Budget};
 use crate::ast::BindKind;
 use crate::cost::{CostRule, NEW_LIST, NEW_MAP, NEW_MESSAGE, cost_rule};
@@ -81,14 +81,7 @@ impl<'v> Interpreter<'_, 'v> {
                 Ok(Value::Bool(self.has(&operand, field)?))
             }
             Node::Call(call) => self.call(call),
-            Node::Match(node) => {
-                let arguments = self.all(&node.arguments)?;
-                let result =
-                    match_pattern(node.pattern, &node.compiled, &arguments, &mut self.tracker)?;
-                let cost = cost_rule(CostRule::Match, &arguments, &result, &mut self.tracker)?;
-                self.tracker.spend(cost)?;
-                Ok(result)
-            }
+            Node::Match(node) => self.search(node),
             Node::Otherwise { parts, unwrap } => match self.run(&parts[0])? {
                 Value::Optional(None) => self.run(&parts[1]),
                 Value::Optional(Some(value)) if *unwrap => Ok((*value).clone()),
@@ -144,6 +137,17 @@ impl<'v> Interpreter<'_, 'v> {
 
     fn all(&mut self, nodes: &'v [Node]) -> Result<SmallVec<[Value<'v>; 2]>, Error> {
         nodes.iter().map(|node| self.run(node)).collect()
+    }
+
+    fn search(&mut self, node: &'v MatchNode) -> Result<Value<'v>, Error> {
+        let arguments = self.all(&node.arguments)?;
+        if let Some(Value::String(text)) = arguments.first() {
+            self.tracker.step(text.len() * node.steps_per_byte)?;
+        }
+        let result = match_pattern(node.pattern, &node.compiled, &arguments, &mut self.tracker)?;
+        let cost = cost_rule(CostRule::Match, &arguments, &result, &mut self.tracker)?;
+        self.tracker.spend(cost)?;
+        Ok(result)
     }
 
     fn call(&mut self, node: &'v CallNode) -> EvalResult<'v> {

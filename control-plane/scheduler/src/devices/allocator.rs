@@ -11,7 +11,7 @@ mod result;
 mod search;
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_client::ObjectKey;
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceRequest, ResourceClaim};
@@ -27,8 +27,10 @@ pub use candidates::Wanted;
 const CLAIM_LIMIT: usize = 32;
 /// Devices of one pod. The search recurses for each.
 const POD_LIMIT: usize = 512;
-/// What a second of `filterTimeout` allows. A decision holds the scheduler's lock, so this is far less than a second's work.
+/// What a second of `filterTimeout` allows. Other pods wait for a decision, so this is far less than a second's work.
 const STEPS_PER_SECOND: f64 = 500_000.0;
+/// The clock is read once in so many steps.
+const STEPS_PER_CLOCK_READ: u64 = 4096;
 
 /// Why the search ended without an answer. The pod is not scheduled to any node then.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,26 +66,39 @@ pub enum AllocationError {
     PodTooLarge,
 }
 
-/// The work that is left for one pod, over all nodes. Counted, not timed: the same cluster gives the same decision.
+/// The work that is left for one pod, over all nodes. It is counted, so that the same cluster gives the same decision. The
+/// deadline ends work that the count underestimates.
 #[derive(Debug)]
-pub struct Steps(Cell<u64>);
+pub struct Steps {
+    left: Cell<u64>,
+    deadline: Option<Instant>,
+}
 
 impl Steps {
     /// A timeout of zero sets no limit.
     pub fn new(timeout: Duration) -> Self {
-        Self(Cell::new(match timeout.is_zero() {
-            true => u64::MAX,
-            false => (timeout.as_secs_f64() * STEPS_PER_SECOND) as u64,
-        }))
+        let timeout = if timeout.is_zero() {
+            Duration::MAX
+        } else {
+            timeout
+        };
+        Self {
+            left: Cell::new((timeout.as_secs_f64() * STEPS_PER_SECOND) as u64),
+            deadline: Instant::now().checked_add(timeout),
+        }
     }
 
     pub fn spend(&self, steps: u64) {
-        self.0.set(self.0.get().saturating_sub(steps));
+        let before = self.left.get();
+        let left = before.saturating_sub(steps);
+        let is_late = left / STEPS_PER_CLOCK_READ != before / STEPS_PER_CLOCK_READ
+            && self.deadline.is_some_and(|at| at < Instant::now());
+        self.left.set(if is_late { 0 } else { left });
     }
 
     fn take(&self, steps: usize) -> Result<(), AllocationError> {
         self.spend(steps as u64);
-        match self.0.get() {
+        match self.left.get() {
             0 => Err(AllocationError::Timeout),
             _ => Ok(()),
         }

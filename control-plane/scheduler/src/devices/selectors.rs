@@ -17,6 +17,14 @@ use super::usage::amount;
 const EXPRESSIONS_LIMIT: usize = 64;
 /// What an evaluation costs besides the expression itself.
 const STEPS_PER_DEVICE: u64 = 20;
+/// What parsing and checking cost for each byte of an expression.
+const STEPS_PER_BYTE: u64 = 5;
+/// Bytes of an expression that are hashed in one step.
+const BYTES_PER_STEP: u64 = 100;
+/// CEL's steps in one step of the search.
+const CEL_STEPS_PER_STEP: u64 = 20;
+/// The compiled patterns of the remembered programs, by the work of compiling them: about 25 MB.
+const PATTERN_STEPS_LIMIT: u64 = 8_000_000;
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(Environment::device);
 
@@ -43,6 +51,7 @@ impl Selectors {
         offer: Offer<'_>,
         steps: &Steps,
     ) -> Result<bool, SelectorError> {
+        steps.spend(expression.len() as u64 / BYTES_PER_STEP);
         let mut known = offer.slice.matches.0.borrow_mut();
         if let Some(matches) = known
             .get(expression)
@@ -50,10 +59,11 @@ impl Selectors {
         {
             return Ok(matches);
         }
-        let (text, program) = self.compile(expression)?;
+        let (text, program) = self.compile(expression, steps)?;
         let mut budget = Budget::new(LIMIT_PER_EVALUATION);
         let matches = evaluate(&program, offer, &mut budget);
-        steps.spend(STEPS_PER_DEVICE + LIMIT_PER_EVALUATION - budget.left());
+        let cost = LIMIT_PER_EVALUATION - budget.left();
+        steps.spend(STEPS_PER_DEVICE + cost.max(budget.steps() / CEL_STEPS_PER_STEP));
         let matches = matches?;
         if known.len() >= EXPRESSIONS_LIMIT && !known.contains_key(expression) {
             known.clear();
@@ -65,16 +75,24 @@ impl Selectors {
         Ok(matches)
     }
 
-    fn compile(&self, expression: &str) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
+    fn compile(
+        &self,
+        expression: &str,
+        steps: &Steps,
+    ) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
         let mut programs = self.0.borrow_mut();
         if let Some((text, program)) = programs.get_key_value(expression) {
             return Ok((text.clone(), program.clone()));
         }
         let checked = ENVIRONMENT.check(expression);
         let checked = checked.map_err(|issues| SelectorError::Compile(issues.to_string()))?;
-        let program = checked.program();
+        let program = checked.selector_program();
         let program = Arc::new(program.map_err(|error| SelectorError::Compile(error.to_string()))?);
-        if programs.len() >= EXPRESSIONS_LIMIT {
+        steps.spend(
+            expression.len() as u64 * STEPS_PER_BYTE + program.pattern_steps() / CEL_STEPS_PER_STEP,
+        );
+        let kept: u64 = programs.values().map(|kept| kept.pattern_steps()).sum();
+        if programs.len() >= EXPRESSIONS_LIMIT || kept > PATTERN_STEPS_LIMIT {
             programs.clear();
         }
         let text = Arc::<str>::from(expression);

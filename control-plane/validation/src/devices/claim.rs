@@ -66,7 +66,10 @@ impl RestStrategy for ResourceClaimTemplate {
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        self.validate_create(object, errors);
+        // A stored template stays writable if limits have been lowered since.
+        if object.field(&["spec"]) != old.field(&["spec"]) {
+            self.validate_create(object, errors);
+        }
         const SPEC: &str = "resource.ResourceClaimTemplateSpec";
         immutable_field(SPEC, object, old, &["spec"], errors);
     }

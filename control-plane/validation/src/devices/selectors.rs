@@ -56,7 +56,7 @@ fn cost(expression: &str) -> Result<u64, CompileError> {
         let why = format!("must evaluate to bool or the unknown type, not {output}");
         return Err(CompileError::Invalid(why));
     }
-    let program = checked.program();
+    let program = checked.selector_program();
     program.map_err(|error| {
         CompileError::Internal(format!("program instantiation failed: {error}"))
     })?;
