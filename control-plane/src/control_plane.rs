@@ -183,6 +183,7 @@ impl ControlPlane {
         };
         let threads = LeaderThreads::start().map_err(ControlPlaneError::Threads)?;
         tasks.spawn_on(leader.run(shutdown.clone()), &threads.handle);
+        tasks.spawn(threads.watch(&config.health, shutdown.clone()));
         let rotation = Rotation {
             pki: pki.clone(),
             tls,

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::control_plane::superuser;
 use crate::endpoints::LivingMasters;
+use crate::leader_threads::STALL_FIX;
 use crate::{component_leases, endpoints};
 
 const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
@@ -100,6 +101,7 @@ impl Leader {
                     informers,
                     configuration,
                     fence.clone(),
+                    self.health.check("scheduler-progress", STALL_FIX),
                     stop,
                 )
                 .boxed()

@@ -2,13 +2,21 @@
 //! stand before every request from the network.
 
 use std::thread::available_parallelism;
+use std::time::Duration;
 
+use health::Health;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::sync::CancellationToken;
 
 /// They get half of the processors, up to so many.
 const THREADS_LIMIT: usize = 8;
 /// Half the weight of other threads (`nice`). More would starve them on a busy machine, while they hold the API server's locks.
 const NICENESS: i32 = 3;
+const PROBE_PERIOD: Duration = Duration::from_secs(5);
+/// The threads count as standing still if a new task has not run within this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";
 
 /// Must outlive the API server: a call from here may open a connection to a webhook that others then share.
 pub(crate) struct LeaderThreads {
@@ -34,6 +42,22 @@ impl LeaderThreads {
             runtime: Some(runtime),
         })
     }
+
+    /// Fails a check while the threads run no new task. The result must run on other threads.
+    pub fn watch(
+        &self,
+        health: &Health,
+        stop: CancellationToken,
+    ) -> impl Future<Output = ()> + use<> {
+        let (check, threads) = (
+            health.check("controller-threads", STALL_FIX),
+            self.handle.clone(),
+        );
+        async move {
+            let probe = check.probe(PROBE_PERIOD, STALL_TIMEOUT, || threads.spawn(async {}));
+            stop.run_until_cancelled(probe).await;
+        }
+    }
 }
 
 impl Drop for LeaderThreads {
@@ -41,5 +65,23 @@ impl Drop for LeaderThreads {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn threads_that_run_no_task_fail_the_check() {
+        let idle = Builder::new_current_thread().build().expect("a runtime");
+        let threads = LeaderThreads {
+            handle: idle.handle().clone(),
+            runtime: Some(idle),
+        };
+        let health = Health::default();
+        let watch = threads.watch(&health, CancellationToken::new());
+        let _ = tokio::time::timeout(2 * STALL_TIMEOUT, watch).await;
+        assert_eq!(health.problems()[0].check, "controller-threads");
     }
 }

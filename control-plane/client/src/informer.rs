@@ -101,6 +101,18 @@ pub enum Change<K> {
     Deleted(Arc<K>),
 }
 
+impl<K> Clone for Change<K> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Applied { old, new } => Self::Applied {
+                old: old.clone(),
+                new: new.clone(),
+            },
+            Self::Deleted(last) => Self::Deleted(last.clone()),
+        }
+    }
+}
+
 impl<K> Change<K> {
     /// The newest known form of the object.
     pub fn object(&self) -> &Arc<K> {

@@ -18,6 +18,7 @@ use crate::pod_info::PodInfo;
 use crate::profile::DEFAULT_NAME;
 use crate::queue::Waiting;
 use crate::scheduler::Shared;
+use crate::state::State;
 
 impl Shared {
     /// Binds the pod once all `tasks` are done. While they run, the permit is free for others.
@@ -33,7 +34,12 @@ impl Shared {
             match self.prepare(&waiting.pod, tasks).await {
                 Ok(()) => {}
                 Err(Some(message)) => return self.failed(waiting, &node, message).await,
-                Err(None) => return self.forget_pod(&waiting.pod, &node),
+                Err(None) => {
+                    let key = waiting.pod.key.clone();
+                    return self.update("Pod", key, move |shared, state| {
+                        shared.forget_pod(state, &waiting.pod, &node)
+                    });
+                }
             }
             let again = self.bindings.clone().acquire_owned().await;
             permit = again.expect("never closed");
@@ -76,7 +82,7 @@ impl Shared {
         own.unwrap_or(&self.handle)
     }
 
-    async fn write_binding(&self, waiting: Waiting, node: &str) {
+    async fn write_binding(self: &Arc<Self>, waiting: Waiting, node: &str) {
         let pod = &waiting.pod;
         let binding = Binding {
             metadata: ObjectMeta {
@@ -121,8 +127,8 @@ impl Shared {
     }
 
     /// The pod is not on the node that was chosen for it.
-    fn forget_pod(&self, pod: &PodInfo, node: &str) {
-        self.change(|state| {
+    fn forget_pod(&self, state: &mut State, pod: &PodInfo, node: &str) {
+        state.change(|state| {
             state.forget(pod, node);
             // Somebody else may have bound it meanwhile.
             let now = self.pods.get(&pod.key).filter(|now| !is_terminal(now));
@@ -139,24 +145,26 @@ impl Shared {
     }
 
     /// Something went wrong after the decision: it is reported, and the pod is tried again.
-    async fn failed(&self, waiting: Waiting, node: &str, message: String) {
+    async fn failed(self: &Arc<Self>, waiting: Waiting, node: &str, message: String) {
         tracing::debug!(pod = %waiting.pod.key, node, "failed to bind the pod: {message}");
-        if let Some(pod) = self.try_again(waiting, node) {
+        let pod = self.still_waiting(&waiting.pod).map(PodInfo::new);
+        self.try_again(waiting, node);
+        if let Some(pod) = pod {
             self.record_failure(&pod, "SchedulerError", message, Some(""))
                 .await;
         }
     }
 
-    /// Takes the pod back into the queue, as it is now; none if it does not wait any more.
-    fn try_again(&self, mut waiting: Waiting, node: &str) -> Option<Arc<PodInfo>> {
-        self.forget_pod(&waiting.pod, node);
-        let mut state = self.state.lock();
-        let now = self.still_waiting(&waiting.pod)?;
-        let pod = Arc::new(PodInfo::new(now));
-        waiting.pod = pod.clone();
-        state.queue.back_off(waiting, Instant::now());
-        self.ready.notify_one();
-        Some(pod)
+    /// Takes the pod back into the queue, as it is now, if it still waits.
+    fn try_again(self: &Arc<Self>, mut waiting: Waiting, node: &str) {
+        let node = node.to_owned();
+        self.update("Pod", waiting.pod.key.clone(), move |shared, state| {
+            shared.forget_pod(state, &waiting.pod, &node);
+            if let Some(now) = shared.still_waiting(&waiting.pod) {
+                waiting.pod = Arc::new(PodInfo::new(now));
+                state.queue.back_off(waiting, Instant::now());
+            }
+        });
     }
 
     /// Whether the pod still waits for a node.

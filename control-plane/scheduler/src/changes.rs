@@ -12,6 +12,7 @@ use crate::cluster_events::ClusterEvents;
 use crate::pod_info::{PodInfo, start_time};
 use crate::resources::pod_requests;
 use crate::scheduler::Shared;
+use crate::state::State;
 
 /// What changed of all that plugins look at.
 fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
@@ -63,23 +64,23 @@ fn frees_resources(old: Option<&Pod>, new: Option<&str>) -> bool {
         .is_some_and(|old| new != Some(old))
 }
 
-impl Shared {
-    pub fn node_changed(&self, change: &Change<Node>) {
-        self.change(|state| match change {
-            Change::Applied { old, new } => {
-                state.cluster.set_node(new.clone());
-                node_events(old.as_deref(), new)
-            }
-            Change::Deleted(node) => {
-                let name = node.metadata.name.as_deref().unwrap_or_default();
-                state.cluster.remove_node(name);
-                // Fewer domains may be left over which pods must be spread.
-                ClusterEvents::NODE_LABELS
-            }
-        });
-    }
+pub fn node_changed(state: &mut State, change: &Change<Node>) {
+    state.change(|state| match change {
+        Change::Applied { old, new } => {
+            state.cluster.set_node(new.clone());
+            node_events(old.as_deref(), new)
+        }
+        Change::Deleted(node) => {
+            let name = node.metadata.name.as_deref().unwrap_or_default();
+            state.cluster.remove_node(name);
+            // Fewer domains may be left over which pods must be spread.
+            ClusterEvents::NODE_LABELS
+        }
+    });
+}
 
-    pub fn pod_changed(&self, change: &Change<Pod>) {
+impl Shared {
+    pub fn pod_changed(&self, state: &mut State, change: &Change<Pod>) {
         // A pod may have gone, and its successor of the same name have come, without that either was seen.
         if let Change::Applied {
             old: Some(old),
@@ -87,19 +88,19 @@ impl Shared {
         } = change
             && old.metadata.uid != new.metadata.uid
         {
-            self.pod_gone(old);
+            self.pod_gone(state, old);
             let (old, new) = (None, new.clone());
-            return self.pod_changed(&Change::Applied { old, new });
+            return self.pod_changed(state, &Change::Applied { old, new });
         }
         match change {
-            Change::Deleted(pod) => self.pod_gone(pod),
-            Change::Applied { new, .. } if is_terminal(new) => self.pod_gone(new),
+            Change::Deleted(pod) => self.pod_gone(state, pod),
+            Change::Applied { new, .. } if is_terminal(new) => self.pod_gone(state, new),
             Change::Applied { old, new } => match node_of(new) {
-                Some(node) => self.pod_assigned(old.as_deref(), new, node),
+                Some(node) => self.pod_assigned(state, old.as_deref(), new, node),
                 None => {
-                    self.pod_waits(old.as_deref(), new);
+                    self.pod_waits(state, old.as_deref(), new);
                     if frees_resources(old.as_deref(), nominated_node(new)) {
-                        self.change(|_| ClusterEvents::POD_DELETED);
+                        state.change(|_| ClusterEvents::POD_DELETED);
                     }
                 }
             },
@@ -114,10 +115,10 @@ impl Shared {
         }
     }
 
-    fn pod_gone(&self, pod: &Pod) {
+    fn pod_gone(&self, state: &mut State, pod: &Pod) {
         self.give_up(pod);
         let key = &ObjectKey::of(pod);
-        self.change(|state| {
+        state.change(|state| {
             state.queue.remove(key);
             let was_nominated = state.cluster.nominated.remove(key);
             match state.cluster.remove_pod(key) || was_nominated {
@@ -127,7 +128,7 @@ impl Shared {
         });
     }
 
-    fn pod_assigned(&self, old: Option<&Pod>, new: &Arc<Pod>, node: &str) {
+    fn pod_assigned(&self, state: &mut State, old: Option<&Pod>, new: &Arc<Pod>, node: &str) {
         // Most changes of a running pod are of its status. They concern nobody here but where its node changed its size.
         let was_there = old.is_some_and(|old| node_of(old).is_some());
         let before = old.filter(|_| was_there).map(pod_requests);
@@ -139,7 +140,7 @@ impl Shared {
                 && old.metadata.deletion_timestamp == new.metadata.deletion_timestamp
         });
         if same && same_labels {
-            return self.pod_started(old, new);
+            return self.pod_started(state, old, new);
         }
         let known = self.pods.metadata(&ObjectKey::of(new.as_ref()));
         let info = Arc::new(PodInfo::assigned(
@@ -147,7 +148,7 @@ impl Shared {
             known.map(|known| known.labels.clone()),
         ));
         let is_smaller = before.is_some_and(|before| before.exceeds(&info.requests));
-        self.change(|state| {
+        state.change(|state| {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
             state.cluster.add_pod(info, node);
@@ -167,25 +168,23 @@ impl Shared {
     }
 
     /// The pod's age counts in preemption.
-    fn pod_started(&self, old: Option<&Pod>, new: &Pod) {
+    fn pod_started(&self, state: &mut State, old: Option<&Pod>, new: &Pod) {
         let Some(time) = start_time(new).filter(|_| old.and_then(start_time).is_none()) else {
             return;
         };
         let key = ObjectKey::of(new);
-        let state = self.state.lock();
         let node = state.cluster.node_of(&key);
         if let Some(pod) = node.and_then(|n| n.pods.get(&key)) {
             let _ = pod.started.set(time);
         }
     }
 
-    fn pod_waits(&self, old: Option<&Pod>, new: &Arc<Pod>) {
+    fn pod_waits(&self, state: &mut State, old: Option<&Pod>, new: &Arc<Pod>) {
         let info = Arc::new(PodInfo::new(new.clone()));
         let is_terminating = info.is_terminating();
         if is_terminating {
             self.give_up(new);
         }
-        let mut state = self.state.lock();
         if state.profile(&info).is_none() {
             return;
         }
@@ -219,6 +218,5 @@ impl Shared {
             }
         }
         state.queue.add(info, Instant::now());
-        self.ready.notify_one();
     }
 }

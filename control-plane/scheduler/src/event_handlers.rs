@@ -38,7 +38,7 @@ impl EventHandlers {
         async { drop(futures::future::join_all(handlers.synced).await) }
     }
 
-    /// `apply` is called under the cluster's lock for each object that is there and for each change. It returns which
+    /// `apply` is called between decisions for each object that is there and for each change. It returns which
     /// waiting pods the change may help.
     pub fn watch<K: Kind>(
         &mut self,
@@ -47,19 +47,17 @@ impl EventHandlers {
         self.watch_filtered(|_| true, apply);
     }
 
-    /// Leaves out the changes that do not matter, without taking the lock.
+    /// Leaves out the changes that do not matter.
     pub fn watch_filtered<K: Kind>(
         &mut self,
         matters: fn(&Change<K>) -> bool,
         apply: impl Fn(&mut Cluster, &Change<K>) -> ClusterEvents + Send + Sync + 'static,
     ) {
         let informer = self.shared.handle.informers.get::<K>();
-        let shared = self.shared.clone();
-        informer.on_change(move |change| {
-            if matters(change) {
-                shared.change(|state| apply(&mut state.cluster, change));
-            }
-        });
+        self.shared
+            .follow(&informer, matters, move |_, state, change| {
+                state.change(|state| apply(&mut state.cluster, change))
+            });
         self.synced
             .push(Box::pin(async move { informer.wait_synced().await }));
     }

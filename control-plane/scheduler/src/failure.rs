@@ -48,7 +48,9 @@ impl Shared {
         if let Some(Err(error)) = self.term.run_until_cancelled(run).await {
             tracing::warn!(pod = %pod.key, "PostFilter plugin failed: {error}");
             // No event will come: those that wait for one try again.
-            self.change(|_| ClusterEvents::POD_DELETED.or(ClusterEvents::DEVICES));
+            self.update("Pod", pod.key.clone(), |_, state| {
+                state.change(|_| ClusterEvents::POD_DELETED.or(ClusterEvents::DEVICES))
+            });
         }
     }
 

@@ -5,7 +5,8 @@
 //! (what follows a decision), and in the tasks that plugins ask for. A plugin is one file and one row in `plugins.rs`;
 //! `framework` says what a row is. It knows the API through `api-client` only.
 //!
-//! One loop decides under one lock; bindings run beside it. No decision looks at all pods: the number of pods that a selector
+//! One thread decides. Informers and bindings run elsewhere, and send it their changes (`inbox`).
+//! No decision looks at all pods: the number of pods that a selector
 //! matches on each node is kept current (`selections`), and the results of node-local plugins are reused for equivalent pods until
 //! the node changes (`equivalence_cache`). An unschedulable pod waits for an event that a rejecting plugin has registered
 //! (`cluster_events`).
@@ -28,6 +29,7 @@ mod filters;
 mod fit_error;
 mod framework;
 mod images;
+mod inbox;
 mod indexes;
 mod metrics;
 mod namespaces;

@@ -83,7 +83,7 @@ pub fn register(shared: &Arc<Shared>) -> [Collector; 2] {
     let pending = Scheduler.collect(move |page| {
         let name = "scheduler_pending_pods";
         page.family(name, Kind::Gauge, "Pods that wait, by queue");
-        let lengths = shared.state.lock().queue.lengths();
+        let lengths = *shared.pending.lock();
         for (queue, length) in lengths {
             page.series(name, &[("queue", queue)], length as f64, None);
         }

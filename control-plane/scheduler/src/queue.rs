@@ -170,6 +170,27 @@ impl Queue {
         Some(waiting)
     }
 
+    /// Puts the ready pods of a namespace behind the other ready pods of their priority, in the order that they have.
+    pub fn move_back(&mut self, namespace: &str, now: Instant) {
+        self.release_due(now);
+        let is_own = |(_, key): &(Order, ObjectKey)| key.namespace == namespace;
+        if self.ready.iter().all(is_own) {
+            return;
+        }
+        let own;
+        (own, self.ready) = std::mem::take(&mut self.ready)
+            .into_iter()
+            .partition(is_own);
+        for ((priority, ..), key) in own {
+            self.sequence += 1;
+            let order = (priority, now, self.sequence);
+            if let Some((_, sub_queue)) = self.waiting.get_mut(&key) {
+                *sub_queue = SubQueue::Ready(order);
+            }
+            self.ready.insert((order, key));
+        }
+    }
+
     /// Nobody is ready: a woken pod need not wait for its time, but shall not keep the scheduler busy either.
     fn early(&mut self, now: Instant) -> Option<ObjectKey> {
         if self.last_early.is_some_and(|last| now < last + EARLY_PAUSE) {
@@ -426,5 +447,20 @@ mod tests {
             assert_eq!(queue.next_deadline(), Some(end));
             now = end;
         }
+    }
+
+    #[test]
+    fn a_slow_namespace_lets_others_go_first() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        for (namespace, name) in [("slow", "b"), ("slow", "a"), ("other", "c")] {
+            let pod = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
+            queue.add(
+                Arc::new(PodInfo::new(serde_json::from_value(pod).expect("a pod"))),
+                now,
+            );
+        }
+        queue.move_back("slow", now);
+        let order = std::iter::from_fn(|| Some(queue.pop(now)?.pod.key.name.clone()));
+        assert_eq!(String::from_iter(order), "cba");
     }
 }

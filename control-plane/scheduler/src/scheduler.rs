@@ -6,33 +6,48 @@
 //! Upstream: `pkg/scheduler/scheduler.go`.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
-use api_client::{Backend, Client, EventRecorder, Informer, Informers, User};
+use api_client::{
+    Backend, Change, Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Panics, User,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use health::Check;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use crate::cluster_events::ClusterEvents;
+use crate::changes::node_changed;
 use crate::configuration::Configuration;
 use crate::event_handlers::EventHandlers;
 use crate::framework::Handle;
+use crate::inbox::Inbox;
 use crate::profile::DEFAULT_NAME;
 use crate::state::{Decision, State};
 
 /// Bindings under way at once.
 const BINDINGS_LIMIT: usize = 64;
+/// The loop counts as standing still if it has not taken a change within this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often that is tried, and the longest that the loop sleeps.
+const PROBE_PERIOD: Duration = Duration::from_secs(5);
+/// How long the end of a term waits for a decision under way. Its binding would be fenced.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const PANIC_FIX: &str =
+    "correct or delete the object that it names, and report the bug with the log";
 
 /// What the loop, the informers' callbacks and the bindings have in common.
 pub struct Shared {
-    pub state: Mutex<State>,
-    /// Something may be ready in the queue.
-    pub ready: Notify,
+    state: Inbox<State>,
+    panics: Panics,
+    /// The lengths of the queues after the last decision.
+    pub pending: Mutex<[(&'static str, usize); 4]>,
     /// What the scheduler itself uses.
     pub handle: Handle,
     /// What is used for pods, by the name of their scheduler.
@@ -47,16 +62,24 @@ pub struct Shared {
 
 /// Runs the scheduler until `shutdown` is cancelled. May be run again later in the same process, with informers of that
 /// term of leadership. Its writes carry `fence`, so that a scheduler that has lost its leadership without knowing cannot
-/// bind anything.
+/// bind anything. `progress` fails while its loop stands still.
 #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
 pub fn run(
     backend: Arc<dyn Backend>,
     informers: Informers,
     configuration: Configuration,
     fence: Option<Bytes>,
+    progress: Check,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(run_loop(backend, informers, configuration, fence, shutdown))
+    Box::pin(run_loop(
+        backend,
+        informers,
+        configuration,
+        fence,
+        progress,
+        shutdown,
+    ))
 }
 
 async fn run_loop(
@@ -64,6 +87,7 @@ async fn run_loop(
     informers: Informers,
     configuration: Configuration,
     fence: Option<Bytes>,
+    progress: Check,
     shutdown: CancellationToken,
 ) {
     let client = Client::new(backend, User::component("system:kube-scheduler")).fenced(fence);
@@ -87,9 +111,11 @@ async fn run_loop(
         };
         (profile.name, own)
     });
+    let state = State::new(&configuration);
     let shared = Arc::new(Shared {
-        state: Mutex::new(State::new(&configuration)),
-        ready: Notify::new(),
+        pending: Mutex::new(state.queue.lengths()),
+        state: Inbox::new(state),
+        panics: Panics::new(handle.informers.health().check("scheduler", PANIC_FIX)),
         by_profile: by_profile.collect(),
         handle,
         pods: pods.clone(),
@@ -99,52 +125,97 @@ async fn run_loop(
     });
     let _metrics = crate::metrics::register(&shared);
     let synced = EventHandlers::start(shared.clone());
-    nodes.on_change({
-        let shared = shared.clone();
-        move |change| shared.node_changed(change)
-    });
-    pods.on_change({
-        let shared = shared.clone();
-        move |change| shared.pod_changed(change)
-    });
-    let work = async {
-        tokio::join!(synced, nodes.wait_synced(), pods.wait_synced());
+    shared.follow(
+        &nodes,
+        |_| true,
+        |_, state, change| node_changed(state, change),
+    );
+    shared.follow(&pods, |_| true, Shared::pod_changed);
+    let synced = async { tokio::join!(synced, nodes.wait_synced(), pods.wait_synced()) };
+    if shutdown.run_until_cancelled(synced).await.is_some() {
         tracing::info!("scheduler started");
-        shared.schedule_forever().await;
-    };
-    shutdown.run_until_cancelled(work).await;
+        shared.run_thread(&progress).await;
+    }
 }
 
 impl Shared {
-    /// Changes the state and wakes the pods that the change may help.
-    pub fn change(&self, apply: impl FnOnce(&mut State) -> ClusterEvents) {
-        let mut state = self.state.lock();
-        let events = apply(&mut state);
-        let pods = std::mem::take(&mut state.cluster.woken);
-        if events.is_empty() && pods.is_empty() {
-            return;
-        }
-        let now = Instant::now();
-        state.queue.wake(events, now);
-        for (pod, events) in pods {
-            state.queue.wake_pod(&pod, events, now);
-        }
-        self.ready.notify_one();
+    /// Queues a change of the state that concerns one object. The caller does not wait for a decision under way.
+    pub fn update(
+        self: &Arc<Self>,
+        kind: &'static str,
+        key: ObjectKey,
+        apply: impl FnOnce(&Self, &mut State) + Send + 'static,
+    ) {
+        let shared = Arc::downgrade(self);
+        self.state.send(move |state| {
+            let Some(shared) = shared.upgrade() else {
+                return;
+            };
+            let outcome = catch_unwind(AssertUnwindSafe(|| apply(&shared, state)));
+            shared.panics.record(kind, &key, outcome);
+        });
     }
 
-    async fn schedule_forever(self: Arc<Self>) {
-        loop {
-            let ready = self.ready.notified();
-            let permit = self
-                .bindings
-                .clone()
-                .acquire_owned()
-                .await
-                .expect("never closed");
-            let (decided, deadline) = {
-                let mut state = self.state.lock();
-                (state.decide(Instant::now()), state.queue.next_deadline())
-            };
+    /// Applies to the state each change of the informer that matters.
+    pub fn follow<K: Kind>(
+        self: &Arc<Self>,
+        informer: &Informer<K>,
+        matters: fn(&Change<K>) -> bool,
+        apply: impl Fn(&Self, &mut State, &Change<K>) + Send + Sync + 'static,
+    ) {
+        let (shared, apply) = (self.clone(), Arc::new(apply));
+        informer.on_change(move |change| {
+            if matters(change) {
+                let key = ObjectKey::of(change.object().as_ref());
+                let (change, apply) = (change.clone(), apply.clone());
+                shared.update(K::KIND, key, move |shared, state| {
+                    apply(shared, state, &change)
+                });
+            }
+        });
+    }
+
+    /// Runs the loop on a thread of its own, until the term ends or the thread does.
+    async fn run_thread(self: &Arc<Self>, progress: &Check) {
+        let (running, mut ended) = oneshot::channel::<()>();
+        let (shared, runtime) = (self.clone(), tokio::runtime::Handle::current());
+        let thread = std::thread::Builder::new().name("scheduler".into());
+        let spawned = thread.spawn(move || {
+            let _guards = (runtime.enter(), running);
+            shared.schedule_pods();
+        });
+        if let Err(error) = spawned {
+            return tracing::error!(%error, "failed to start the scheduler's thread");
+        }
+        tokio::select! {
+            _ = &mut ended => {}
+            () = progress.probe(PROBE_PERIOD, STALL_TIMEOUT, || self.ping()) => {}
+            () = self.term.cancelled() => {
+                drop(self.ping());
+                let _ = timeout(STOP_TIMEOUT, ended).await;
+            }
+        }
+        progress.pass();
+    }
+
+    /// Wakes the loop. The result completes when the loop is between two decisions.
+    fn ping(&self) -> oneshot::Receiver<()> {
+        let (respond, response) = oneshot::channel();
+        self.state.send(|_| _ = respond.send(()));
+        response
+    }
+
+    fn schedule_pods(self: Arc<Self>) {
+        let next_permit = || {
+            self.term
+                .run_until_cancelled(self.bindings.clone().acquire_owned())
+        };
+        while let Some(Ok(permit)) = futures::executor::block_on(next_permit()) {
+            let mut state = self.state.current();
+            let now = Instant::now();
+            let (decided, deadline) = (state.decide(now), state.queue.next_deadline());
+            *self.pending.lock() = state.queue.lengths();
+            drop(state);
             match decided {
                 Some(Decision::Bind {
                     waiting,
@@ -160,10 +231,11 @@ impl Shared {
                     let handling = self.clone().handle_failure(pod, failure, permit);
                     tokio::spawn(handling.instrument(span));
                 }
-                None => match deadline {
-                    None => ready.await,
-                    Some(at) => tokio::select! { () = ready => {}, () = sleep_until(at) => {} },
-                },
+                None => {
+                    let latest = now + PROBE_PERIOD;
+                    self.state
+                        .wait(deadline.map_or(latest, |at| at.min(latest)).into_std());
+                }
             }
         }
     }

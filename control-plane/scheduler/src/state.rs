@@ -1,10 +1,13 @@
 //! The scheduler's whole state, and its steps without effects.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::cache::Cluster;
+use crate::cluster_events::ClusterEvents;
 use crate::configuration::Configuration;
 use crate::decision::{Failure, schedule};
 use crate::equivalence_cache::EquivalenceCache;
@@ -16,6 +19,9 @@ use crate::pod_info::PodInfo;
 use crate::profile::{Profile, Profiles};
 use crate::queue::{Queue, Waiting};
 
+/// After a longer decision, the pods of other namespaces go first.
+const SLOW_DECISION: Duration = Duration::from_millis(100);
+
 /// What is known, and who waits.
 #[derive(Default)]
 pub struct State {
@@ -25,6 +31,8 @@ pub struct State {
     equivalence_cache: EquivalenceCache,
     /// Rotates the order in which nodes are looked at.
     start: usize,
+    /// The namespace of the last pod, if its decision was slow.
+    slow_namespace: Option<String>,
 }
 
 /// What becomes of one pod.
@@ -55,8 +63,25 @@ impl State {
         self.profiles.get(name)
     }
 
+    /// Changes the state and wakes the pods that the change may help.
+    pub fn change(&mut self, apply: impl FnOnce(&mut State) -> ClusterEvents) {
+        let events = apply(self);
+        let pods = std::mem::take(&mut self.cluster.woken);
+        if events.is_empty() && pods.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        self.queue.wake(events, now);
+        for (pod, events) in pods {
+            self.queue.wake_pod(&pod, events, now);
+        }
+    }
+
     /// Takes the next pod and decides; a placed pod is counted on its node at once.
     pub fn decide(&mut self, now: Instant) -> Option<Decision> {
+        if let Some(namespace) = self.slow_namespace.take() {
+            self.queue.move_back(&namespace, now);
+        }
         let (waiting, profile) = self.next(now)?;
         let _span = tracing::debug_span!("schedule", pod = %waiting.pod.key).entered();
         self.cluster.arrange();
@@ -66,7 +91,11 @@ impl State {
             args: &profile.args,
         };
         let place = || schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
-        let placed = metrics::ALGORITHM.with([]).time(place);
+        let began = Instant::now();
+        let placed = catch_unwind(AssertUnwindSafe(place)).unwrap_or_else(|_| Err(panicked()));
+        let took = began.elapsed();
+        metrics::ALGORITHM.with([]).observe(took.as_secs_f64());
+        self.slow_namespace = (took > SLOW_DECISION).then(|| waiting.pod.key.namespace.clone());
         let reserved = placed.and_then(|(node, next)| {
             self.start = next;
             let mut stopwatch = Stopwatch::start(&waiting.pod);
@@ -141,6 +170,14 @@ impl State {
             self.cluster.remove_pod(&pod.key);
         }
     }
+}
+
+/// A panic fails one pod's attempt. A restart of the scheduler would meet the same pod first, again and again.
+fn panicked() -> Box<Failure> {
+    let mut failure = Box::<Failure>::default();
+    failure.error.aborted =
+        Some("the scheduler panicked: report the bug with the master's log".into());
+    failure
 }
 
 #[cfg(test)]

@@ -1,0 +1,87 @@
+//! A state that one thread works on for long stretches, and that others change without ever waiting for it.
+
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+/// With more changes waiting, their senders apply them if the state is free. Each holds parsed objects.
+const BACKLOG: usize = 1024;
+
+type Update<S> = Box<dyn FnOnce(&mut S) + Send>;
+
+/// The state, and the changes that wait for it in the order in which they were sent.
+pub struct Inbox<S> {
+    state: Mutex<S>,
+    mail: Mutex<Mail<S>>,
+    arrived: Condvar,
+}
+
+struct Mail<S> {
+    updates: Vec<Update<S>>,
+    /// Something was sent since the owner last waited, even if its sender has applied it.
+    is_new: bool,
+}
+
+impl<S> Inbox<S> {
+    pub fn new(state: S) -> Self {
+        Self {
+            state: Mutex::new(state),
+            mail: Mutex::new(Mail {
+                updates: Vec::new(),
+                is_new: false,
+            }),
+            arrived: Condvar::new(),
+        }
+    }
+
+    /// Queues a change. It does not wait for the owner.
+    pub fn send(&self, update: impl FnOnce(&mut S) + Send + 'static) {
+        let mut mail = self.mail.lock();
+        mail.updates.push(Box::new(update));
+        mail.is_new = true;
+        let is_behind = mail.updates.len() > BACKLOG;
+        drop(mail);
+        self.arrived.notify_one();
+        if is_behind && let Some(mut state) = self.state.try_lock() {
+            self.apply(&mut state);
+        }
+    }
+
+    /// For the owner: the state with all changes that were sent before.
+    pub fn current(&self) -> MutexGuard<'_, S> {
+        let mut state = self.state.lock();
+        self.apply(&mut state);
+        state
+    }
+
+    /// For the owner: blocks until something is sent, or until the deadline.
+    pub fn wait(&self, deadline: Instant) {
+        let mut mail = self.mail.lock();
+        self.arrived
+            .wait_while_until(&mut mail, |mail| !mail.is_new, deadline);
+        mail.is_new = false;
+    }
+
+    fn apply(&self, state: &mut S) {
+        let updates = std::mem::take(&mut self.mail.lock().updates);
+        updates.into_iter().for_each(|update| update(state));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn senders_never_wait_and_their_order_holds() {
+        let inbox = Inbox::new(Vec::new());
+        let send = |number| inbox.send(move |all| all.push(number));
+        let deciding = inbox.current();
+        (0..2 * BACKLOG).for_each(send);
+        assert!(deciding.is_empty());
+        drop(deciding);
+        (2 * BACKLOG..4 * BACKLOG).for_each(send);
+        assert!(inbox.mail.lock().updates.len() <= BACKLOG);
+        assert_eq!(*inbox.current(), Vec::from_iter(0..4 * BACKLOG));
+    }
+}
