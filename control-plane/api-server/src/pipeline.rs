@@ -5,6 +5,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters`.
 
+mod heads;
 mod seats;
 
 use std::any::Any;
@@ -132,6 +133,7 @@ impl Core {
         classified: &mut Option<Classified>,
         span: &Span,
     ) -> Result<Response, Status> {
+        let _head = heads::reserve(&request)?;
         let received = Received {
             path: &request.path,
             query: &request.query,

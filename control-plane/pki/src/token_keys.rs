@@ -24,6 +24,8 @@ use super::claims::Claims;
 const CACHE_LIMIT: usize = 4096;
 /// Legacy tokens whose signature is remembered.
 const SIGNED_LIMIT: usize = 4096;
+/// A token's header is parsed whole before anything is verified. Real ones have about 100 bytes.
+const HEADER_BYTES_LIMIT: usize = 4096;
 
 /// Why a key cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -271,6 +273,9 @@ impl SigningKey {
 
     /// The claims, if the signature is ours.
     fn open<C: DeserializeOwned>(&self, token: &str) -> Option<C> {
+        if token.find('.')? > HEADER_BYTES_LIMIT {
+            return None;
+        }
         jsonwebtoken::decode::<C>(token, &self.verifying, &self.validation)
             .ok()
             .map(|data| data.claims)

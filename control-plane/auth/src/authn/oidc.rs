@@ -156,7 +156,9 @@ impl JwtAuthenticator {
             return Err(OidcError::Algorithm(self.algorithms.clone()));
         }
         self.keys.verify(&token).await?;
-        let claims = token.claims;
+        let claims = token
+            .claims()
+            .ok_or_else(|| OidcError::Claim("the payload".into()))?;
         let got = strings(&claims["aud"]).unwrap_or_default();
         if !got.iter().any(|audience| self.audiences.contains(audience)) {
             return Err(OidcError::Audience {
@@ -225,7 +227,7 @@ fn issuer_of<'a>(
     token: &'a str,
 ) -> Option<(&'a JwtAuthenticator, Jws<'a>)> {
     let token = Jws::parse(token)?;
-    let url = match token.claims["iss"].as_str()? {
+    let url = match token.issuer.as_str() {
         // Google omits the scheme in some tokens.
         "accounts.google.com" => "https://accounts.google.com",
         url => url,

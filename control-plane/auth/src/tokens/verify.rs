@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/serviceaccount/claims.go`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -180,9 +180,11 @@ pub(crate) fn common_audiences(
     token: &[String],
     target: &[String],
 ) -> Result<Vec<String>, TokenError> {
+    // A TokenRequest and a TokenReview may each name very many.
+    let own = BTreeSet::from_iter(token);
     let common: Vec<String> = target
         .iter()
-        .filter(|one| token.contains(one))
+        .filter(|one| own.contains(one))
         .cloned()
         .collect();
     match common.is_empty() {

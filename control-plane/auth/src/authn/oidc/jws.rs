@@ -6,6 +6,7 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 enum Scheme {
@@ -36,13 +37,20 @@ pub(super) struct Header {
     pub alg: String,
     kid: Option<String>,
     /// Extensions that a verifier must understand. None is known here.
-    crit: Option<Value>,
+    crit: Option<IgnoredAny>,
 }
 
-/// A token of which nothing is verified yet.
+#[derive(Deserialize)]
+struct Issuer {
+    iss: String,
+}
+
+/// A token of which nothing is verified yet. Anybody can send one, so its claims stay text: parsed, they may take a hundred
+/// times as much memory.
 pub(super) struct Jws<'a> {
     pub header: Header,
-    pub claims: Value,
+    pub issuer: String,
+    payload: &'a str,
     signed: &'a str,
     signature: Vec<u8>,
 }
@@ -50,14 +58,22 @@ pub(super) struct Jws<'a> {
 impl<'a> Jws<'a> {
     pub fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let (header, claims) = signed.split_once('.')?;
+        let (header, payload) = signed.split_once('.')?;
         let bytes = |part| URL_SAFE_NO_PAD.decode(part).ok();
         Some(Self {
             header: serde_json::from_slice(&bytes(header)?).ok()?,
-            claims: serde_json::from_slice(&bytes(claims)?).ok()?,
+            issuer: serde_json::from_slice::<Issuer>(&bytes(payload)?).ok()?.iss,
+            payload,
             signed,
             signature: bytes(signature)?,
         })
+    }
+
+    /// To be called once the signature is verified.
+    pub fn claims(&self) -> Option<Value> {
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(self.payload).ok()?)
+            .ok()
+            .filter(Value::is_object)
     }
 }
 
@@ -145,7 +161,7 @@ mod tests {
             let signed = format!(
                 "{}.{}",
                 encode(header.as_bytes()),
-                encode(br#"{"sub":"jane"}"#)
+                encode(br#"{"iss":"a","sub":"jane"}"#)
             );
             let signature = pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
             format!("{signed}.{}", encode(signature.as_ref()))

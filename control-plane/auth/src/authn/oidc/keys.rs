@@ -7,7 +7,7 @@ use config_files::{ConfigError, require};
 use parking_lot::RwLock;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use webhook_client::{CallError, HttpsClient, Url};
 
@@ -18,6 +18,8 @@ use super::jws::{Jwk, Jws};
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// Tokens that wait for a fetch. Further ones are verified with the known keys only.
+const WAITING_LIMIT: usize = 1024;
 
 #[derive(PartialEq)]
 pub(super) struct KeySource {
@@ -59,6 +61,7 @@ pub(crate) struct IssuerKeys {
     discovery: Url,
     keys: RwLock<Vec<Jwk>>,
     fetches: Mutex<Fetches>,
+    waiting: Semaphore,
 }
 
 impl IssuerKeys {
@@ -81,6 +84,7 @@ impl IssuerKeys {
             discovery,
             keys: RwLock::default(),
             fetches: Mutex::default(),
+            waiting: Semaphore::new(WAITING_LIMIT),
         })
     }
 
@@ -93,6 +97,10 @@ impl IssuerKeys {
         if is_signed() {
             return Ok(());
         }
+        let _waiting = self
+            .waiting
+            .try_acquire()
+            .map_err(|_| OidcError::Signature)?;
         let asked = Instant::now();
         let fetched = self.fetch_unless(|started, _| started >= asked).await;
         match is_signed() {

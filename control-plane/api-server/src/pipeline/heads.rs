@@ -1,0 +1,39 @@
+//! The memory of large request heads. Authentication comes before flow control and may wait for an issuer or a webhook, so
+//! nothing else limits how many of them a client without credentials keeps in memory.
+
+use std::sync::LazyLock;
+
+use api_machinery::Status;
+use flow_control::{Budget, Reservation};
+
+use crate::endpoints::Request;
+
+/// Smaller heads are not counted. Tokens with hundreds of groups stay below.
+const SMALL_BYTES: usize = 16 << 10;
+/// What a header takes besides its text.
+const BYTES_PER_HEADER: usize = 64;
+
+static HEADS: LazyLock<Budget> = LazyLock::new(|| Budget::new(64 << 20));
+
+/// Charges a large head to the client's address, until the result is dropped.
+///
+/// # Errors
+/// 429 where that address has used its share.
+pub(super) fn reserve(request: &Request) -> Result<Option<Reservation<'static>>, Status> {
+    let headers = request
+        .headers
+        .iter()
+        .map(|(name, value)| BYTES_PER_HEADER + name.as_str().len() + value.len());
+    let bytes = request.path.len() + request.query.len() + headers.sum::<usize>();
+    if bytes < SMALL_BYTES {
+        return Ok(None);
+    }
+    let mut reservation = HEADS.reservation(flow_control::hash(request.remote));
+    match reservation.grow_to(bytes) {
+        true => Ok(Some(reservation)),
+        false => Err(Status::too_many_requests(
+            "Too many requests with large headers, please try again later.",
+            1,
+        )),
+    }
+}
