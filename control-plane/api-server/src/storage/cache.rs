@@ -9,6 +9,7 @@ mod encoded;
 mod event;
 mod feed;
 mod history;
+mod in_use;
 mod kind_cache;
 mod object;
 mod objects;

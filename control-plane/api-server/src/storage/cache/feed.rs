@@ -12,14 +12,14 @@ use std::time::Duration;
 use api_machinery::{KindTable, STORAGE_ROOT};
 use bytes::Bytes;
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::KindCache;
 use super::object::NODE_FIELD;
 use super::objects::{Layout, Objects};
 use super::parsed::Parsed;
-use super::stored::RANGE_KEYS;
+use super::stored::{RANGE_KEYS, RANGE_READS};
 use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::scope::ReadRevision;
 use crate::storage::store::{KeyRange, Revision, Store, StoreError, StoreEvent};
@@ -32,6 +32,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// All watch caches.
 pub(crate) struct Caches {
     pub(super) store: Arc<dyn Store>,
+    /// Permits for clients' reads of a range.
+    pub(super) range_reads: Semaphore,
     pub parsed: Parsed,
     /// By key prefix. Those of custom resources are made when their first key or reader comes.
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
@@ -78,6 +80,7 @@ impl Caches {
         }
         Self {
             store,
+            range_reads: Semaphore::new(RANGE_READS),
             parsed: Parsed::default(),
             built_in: kinds.keys().cloned().collect(),
             kinds: RwLock::new(kinds),

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use super::CachedObject;
 use super::event::CacheEvent;
 use super::history::History;
+use super::in_use::InUse;
 use super::objects::{Layout, Objects};
 use super::watch::Watch;
 use super::watcher::{Interest, Watchers};
@@ -23,6 +24,7 @@ pub(crate) struct KindCache {
     /// The key prefix of the kind, with its slash: `/registry/pods/`.
     pub prefix: String,
     pub(super) layout: Layout,
+    pub(super) in_use: InUse,
     state: RwLock<State>,
     watchers: Mutex<Watchers>,
     /// [`KindCache::changed`], for those who ask at every request.
@@ -71,6 +73,7 @@ impl KindCache {
         Self {
             prefix,
             layout,
+            in_use: InUse::default(),
             state: RwLock::new(state),
             watchers: Mutex::default(),
             changes: Arc::new(AtomicU64::new(since)),
@@ -91,13 +94,16 @@ impl KindCache {
         CachedObject::new(key.into(), entry).map(Arc::new)
     }
 
-    pub(super) fn nth_key(&self, keys: &Keys, n: usize) -> Option<String> {
-        self.state
-            .read()
-            .objects
-            .keys(keys)
-            .nth(n)
-            .map(str::to_owned)
+    /// The first key that has `count` objects before it, or objects of `bytes`.
+    pub(super) fn key_after(&self, keys: &Keys, count: usize, bytes: usize) -> Option<String> {
+        let mut before = 0;
+        for (at, (key, size)) in self.state.read().objects.keys(keys).enumerate() {
+            if at == count || before >= bytes {
+                return Some(key.to_owned());
+            }
+            before += size;
+        }
+        None
     }
 
     pub(super) fn count(&self, keys: &Keys) -> usize {
@@ -268,6 +274,7 @@ impl KindCache {
     /// Forgets changes up to `revision`.
     pub fn compact(&self, revision: Revision) {
         self.state.write().history.compact(revision);
+        self.in_use.shrink();
     }
 
     /// Ends all watches: those who read them start again, and learn what has become of the kind.

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use super::CachedObject;
 use crate::storage::scope::Keys;
 
+/// What an object counts for of which the start has read only the key.
+const UNKNOWN_SIZE: u32 = 64 << 10;
+
 /// What a cache holds of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Layout {
@@ -21,8 +24,8 @@ pub(super) struct Objects {
     layout: Layout,
     by_key: BTreeMap<Arc<str>, Arc<CachedObject>>,
     by_node: BTreeMap<Box<str>, BTreeSet<Arc<str>>>,
-    /// With [`Layout::KeysOnly`], in place of `by_key`.
-    keys: BTreeSet<Box<str>>,
+    /// With [`Layout::KeysOnly`], in place of `by_key`: the objects' sizes.
+    keys: BTreeMap<Box<str>, u32>,
 }
 
 impl Objects {
@@ -31,7 +34,7 @@ impl Objects {
             layout,
             by_key: BTreeMap::new(),
             by_node: BTreeMap::new(),
-            keys: BTreeSet::new(),
+            keys: BTreeMap::new(),
         }
     }
 
@@ -48,12 +51,17 @@ impl Objects {
         self.by_key.get(key)
     }
 
-    pub fn keys(&self, keys: &Keys) -> impl Iterator<Item = &str> {
+    /// Each key with the bytes of its object.
+    pub fn keys(&self, keys: &Keys) -> impl Iterator<Item = (&str, usize)> {
         let held = self
             .by_key
             .range::<str, _>(keys.bounds())
-            .map(|(key, _)| &**key);
-        held.chain(self.keys.range::<str, _>(keys.bounds()).map(|key| &**key))
+            .map(|(key, object)| (&**key, object.json.len()));
+        held.chain(
+            self.keys
+                .range::<str, _>(keys.bounds())
+                .map(|(key, size)| (&**key, *size as usize)),
+        )
     }
 
     pub fn within(&self, keys: &Keys) -> impl Iterator<Item = &Arc<CachedObject>> {
@@ -78,7 +86,8 @@ impl Objects {
     /// Returns the object that was held before.
     pub fn insert(&mut self, object: &Arc<CachedObject>) -> Option<Arc<CachedObject>> {
         if self.layout == Layout::KeysOnly {
-            self.insert_key(&object.key);
+            self.keys
+                .insert((*object.key).into(), object.json.len() as u32);
             return None;
         }
         let previous = self.by_key.insert(object.key.clone(), object.clone());
@@ -88,7 +97,7 @@ impl Objects {
 
     /// For [`Layout::KeysOnly`].
     pub fn insert_key(&mut self, key: &str) {
-        self.keys.insert(key.into());
+        self.keys.insert(key.into(), UNKNOWN_SIZE);
     }
 
     /// Returns the object that was held.

@@ -11,6 +11,10 @@ use crate::storage::store::{Revision, StoreError};
 
 /// Keys of one range.
 pub(super) const RANGE_KEYS: usize = if cfg!(test) { 3 } else { 1000 };
+/// Bytes of objects at which a range ends sooner.
+const RANGE_BYTES: usize = 4 << 20;
+/// Ranges that are read at once. Each is a copy of its own until its objects are shared.
+pub(super) const RANGE_READS: usize = 4;
 
 impl Caches {
     /// The newest state of one object.
@@ -40,17 +44,19 @@ impl Caches {
         // One more than the limit shows that there are more.
         while let Some(keys) = rest.take_if(|_| objects.len() <= page.at_most() && unread == 0) {
             let mut range = keys.in_store(&cache.prefix);
-            if let Some(end) = cache.nth_key(&keys, RANGE_KEYS) {
+            if let Some(end) = cache.key_after(&keys, RANGE_KEYS, RANGE_BYTES) {
                 range.end = [&*cache.prefix, &end].concat().into();
                 rest = Some(keys.starting_at(keys.relative(&end)));
             }
             let limit = if scope.is_unfiltered() { page.limit } else { 0 };
+            let _permit = self.range_reads.acquire().await;
             let read = self.store.range(range, limit, revision).await?;
             unread = usize::try_from(read.count)
                 .unwrap_or(0)
                 .saturating_sub(read.entries.len());
             let found = read.entries.iter().filter_map(|entry| cache.object(entry));
-            objects.extend(found.filter(|object| scope.selects(object)));
+            let selected = found.filter(|object| scope.selects(object));
+            objects.extend(selected.map(|object| cache.in_use.share(object)));
         }
         let behind = unread + objects.len().saturating_sub(page.at_most());
         objects.truncate(page.at_most());

@@ -129,6 +129,13 @@ async fn all_layouts_show_the_same() {
                         .await
                         .expect("read");
                     assert_eq!(shown(&stored), shown(&expected));
+                    let again = caches.select_stored(cache, scope, &page, revision).await;
+                    let mut pairs = again
+                        .expect("read")
+                        .objects
+                        .into_iter()
+                        .zip(&stored.objects);
+                    assert!(pairs.all(|(a, b)| Arc::ptr_eq(&a, b)), "readers share");
                     assert!(revision < now || stored.remaining == expected.remaining);
                 }
             }

@@ -1,0 +1,43 @@
+//! The objects that readers hold after a read from the store. Further readers get the same copies, so that many slow lists
+//! and watches take the memory of one.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use super::CachedObject;
+use crate::storage::store::Revision;
+
+type Version = (Arc<str>, Revision);
+
+/// The objects of one kind, by key and revision.
+#[derive(Debug, Default)]
+pub(super) struct InUse(Mutex<HashMap<Version, Weak<CachedObject>>>);
+
+impl InUse {
+    /// The copy of this object that another reader holds, or else this one.
+    pub fn share(&self, object: Arc<CachedObject>) -> Arc<CachedObject> {
+        let mut all = self.0.lock();
+        if all.len() == all.capacity() {
+            all.retain(|_, held| held.strong_count() > 0);
+            // The next sweep comes after as many insertions as there are objects left.
+            let left = all.len();
+            all.reserve(left);
+        }
+        let held = all
+            .entry((object.key.clone(), object.revision))
+            .or_default();
+        held.upgrade().unwrap_or_else(|| {
+            *held = Arc::downgrade(&object);
+            object
+        })
+    }
+
+    /// Frees the entries of objects that nobody holds any more.
+    pub fn shrink(&self) {
+        let mut all = self.0.lock();
+        all.retain(|_, held| held.strong_count() > 0);
+        all.shrink_to_fit();
+    }
+}
