@@ -6,7 +6,8 @@
 //!
 //! Objects of the numerous kinds are kept as the watch cache's bytes, and parsed while they are used (docs/adr/0088).
 //!
-//! A watch that ends is restarted, and an event handler that panics stops no other; both show in [`Informers::health`].
+//! A watch that ends is restarted, and an event handler that panics stops no other. Both show in [`Informers::health`], as does
+//! an object that cannot be decoded.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/tools/cache`.
 

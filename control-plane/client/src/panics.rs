@@ -40,14 +40,22 @@ impl Panics {
         };
         let formatted = panic.downcast_ref::<String>().map(String::as_str);
         let text = formatted.or(panic.downcast_ref::<&str>().copied());
-        let message = format!("{who} panicked on {key}: {}", text.unwrap_or("no message"));
+        self.fail(
+            who,
+            key,
+            format!("{who} panicked on {key}: {}", text.unwrap_or("no message")),
+        );
+        None
+    }
+
+    /// Reports another bug that concerns one object, until [`Self::forget`] or a success.
+    pub(crate) fn fail(&self, who: &'static str, key: &ObjectKey, message: String) {
         tracing::error!("{message}");
         let mut messages = self.messages.lock();
         if messages.len() < REMEMBERED_LIMIT {
             self.check.fail(&message);
             messages.insert((who, key.clone()), message);
         }
-        None
     }
 
     /// The object is no longer a problem.

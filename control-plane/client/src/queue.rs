@@ -3,8 +3,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/workqueue`.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,8 @@ use tokio::time::{Instant, sleep_until};
 const BASE_DELAY: Duration = Duration::from_millis(5);
 /// No key waits longer than this after a failure.
 const MAX_DELAY: Duration = Duration::from_secs(1000);
+/// Delays come from users' numbers. A longer one is cut to this, which the clock can always add.
+const LONGEST_TIMER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 struct State<T> {
     metrics: Option<Arc<QueueMetrics>>,
@@ -25,32 +26,18 @@ struct State<T> {
     /// Everything in `ready`, and what was added while it was being worked on.
     dirty: HashSet<T>,
     working: HashMap<T, Option<Working>>,
-    delayed: BinaryHeap<Reverse<(Instant, u64, Slot<T>)>>,
+    delayed: BTreeMap<Timer, T>,
+    /// The one timer of each key in `delayed`.
+    timers: HashMap<T, Timer>,
+    /// When a key was last taken, or came into the empty queue.
+    moved: Instant,
     failures: HashMap<T, u32>,
-    /// Keys whose batch period runs, and its end.
-    batched: HashMap<T, Instant>,
     sequence: u64,
     closed: bool,
 }
 
-/// A key that does not take part in the heap's order.
-struct Slot<T>(T);
-impl<T> PartialEq for Slot<T> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-impl<T> Eq for Slot<T> {}
-impl<T> PartialOrd for Slot<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl<T> Ord for Slot<T> {
-    fn cmp(&self, _: &Self) -> std::cmp::Ordering {
-        std::cmp::Ordering::Equal
-    }
-}
+/// When a key is due, and a number that makes the timer unique.
+type Timer = (Instant, u64);
 
 /// The queue. Cheap to clone.
 pub struct WorkQueue<T>(Arc<(Mutex<State<T>>, Notify)>);
@@ -74,9 +61,10 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
             ready: VecDeque::new(),
             dirty: HashSet::new(),
             working: HashMap::new(),
-            delayed: BinaryHeap::new(),
+            delayed: BTreeMap::new(),
+            timers: HashMap::new(),
+            moved: Instant::now(),
             failures: HashMap::new(),
-            batched: HashMap::new(),
             sequence: 0,
             closed: false,
         };
@@ -95,27 +83,28 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.0.1.notify_one();
     }
 
+    /// Adds the key later. Only its earliest timer is kept, so each reconciliation sets again the timers that it still needs.
     pub fn add_after(&self, key: T, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
         }
         let mut state = self.0.0.lock();
         state.sequence += 1;
-        let entry = (Instant::now() + delay, state.sequence, Slot(key));
-        state.delayed.push(Reverse(entry));
+        let timer = (Instant::now() + delay.min(LONGEST_TIMER), state.sequence);
+        if state.timers.get(&key).is_some_and(|known| *known < timer) {
+            return;
+        }
+        if let Some(later) = state.timers.insert(key.clone(), timer) {
+            state.delayed.remove(&later);
+        }
+        state.delayed.insert(timer, key);
         drop(state);
         self.0.1.notify_one();
     }
 
     /// Adds the key after `period`, once for all such calls until then.
     pub fn add_batched(&self, key: T, period: Duration) {
-        if period.is_zero() {
-            return self.add(key);
-        }
-        let mut state = self.0.0.lock();
-        if !state.dirty.contains(&key) && !state.batched.contains_key(&key) {
-            state.batched.insert(key.clone(), Instant::now() + period);
-            drop(state);
+        if !self.0.0.lock().dirty.contains(&key) {
             self.add_after(key, period);
         }
     }
@@ -155,6 +144,15 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
         self.len() == 0
     }
 
+    /// For how long keys have waited while none was taken.
+    pub fn stalled_for(&self) -> Duration {
+        let state = self.0.0.lock();
+        match state.ready.is_empty() {
+            true => Duration::ZERO,
+            false => state.moved.elapsed(),
+        }
+    }
+
     /// The next key, or none once the queue is closed. Every key taken must be given back with [`done`](Self::done).
     pub async fn next(&self) -> Option<T> {
         loop {
@@ -165,8 +163,10 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
                     self.0.1.notify_one();
                     return None;
                 }
-                state.release_due(Instant::now());
+                let now = Instant::now();
+                state.release_due(now);
                 if let Some((key, queued)) = state.ready.pop_front() {
+                    state.moved = now;
                     state.dirty.remove(&key);
                     state.working.insert(key.clone(), queued.map(Queued::start));
                     if !state.ready.is_empty() {
@@ -174,7 +174,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
                     }
                     return Some(key);
                 }
-                state.delayed.peek().map(|Reverse((at, ..))| *at)
+                state.delayed.keys().next().map(|(at, _)| *at)
             };
             match deadline {
                 None => notified.await,
@@ -211,20 +211,21 @@ impl<T: Clone + Eq + Hash> State<T> {
 
     fn push(&mut self, key: T) {
         let queued = self.metrics.as_ref().map(QueueMetrics::queued);
+        if self.ready.is_empty() {
+            self.moved = Instant::now();
+        }
         self.ready.push_back((key, queued));
     }
 
     fn release_due(&mut self, now: Instant) {
-        while self
+        while let Some(due) = self
             .delayed
-            .peek()
-            .is_some_and(|Reverse((at, ..))| *at <= now)
+            .first_entry()
+            .filter(|first| first.key().0 <= now)
         {
-            let Reverse((_, _, Slot(key))) = self.delayed.pop().expect("just peeked");
-            // Another timer of the key does not end its batch period.
-            if self.batched.get(&key).is_some_and(|end| *end <= now) {
-                self.batched.remove(&key);
-            }
+            let key = due.remove();
+            self.timers.remove(&key);
+            crate::shrink(&mut self.timers);
             self.add(key);
         }
     }
@@ -266,5 +267,31 @@ mod tests {
         tokio::task::yield_now().await;
         queue.close();
         assert_eq!(waiting.await.expect("no panic"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_keeps_only_its_earliest_timer() {
+        let (queue, start) = (WorkQueue::new(), Instant::now());
+        for seconds in [u64::MAX, 20, 10, 30] {
+            queue.add_after("a", Duration::from_secs(seconds));
+        }
+        queue.add_after("b", Duration::from_secs(40));
+        for expected in [("a", 10), ("b", 40)] {
+            let key = queue.next().await.expect("open");
+            assert_eq!((key, start.elapsed().as_secs()), expected);
+            queue.done(&key);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_queue_is_stalled_only_while_keys_wait() {
+        let (queue, minute) = (WorkQueue::new(), Duration::from_secs(60));
+        tokio::time::advance(minute).await;
+        queue.add("a");
+        queue.add("b");
+        tokio::time::advance(minute).await;
+        assert_eq!(queue.stalled_for(), minute);
+        queue.next().await;
+        assert_eq!(queue.stalled_for(), Duration::ZERO);
     }
 }

@@ -148,7 +148,7 @@ impl Controller for NodeLifecycle {
         } else {
             now + MONITOR_PERIOD
         };
-        self.arm(key, next, now);
+        self.queue.add_after(key.clone(), until(now, next));
         Ok(())
     }
 }
@@ -181,11 +181,9 @@ impl NodeLifecycle {
         let was_ready = health.and_then(|h| h.was_ready);
         if first {
             evictions(node);
-            let timer = known.get(node.name()).and_then(|former| former.timer);
             let health = NodeHealth {
                 uid: node.uid().to_owned(),
                 was_ready: None,
-                timer,
             };
             known.insert(node.name().to_owned(), health);
             let message = format!(
@@ -204,18 +202,6 @@ impl NodeLifecycle {
         };
         let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
         (self.heartbeats.deadline(node, grace), was_ready)
-    }
-
-    /// One timer per node: it looks again when the node's silence would be too long.
-    fn arm(&self, key: &ObjectKey, at: Timestamp, now: Timestamp) {
-        let mut known = self.known.lock();
-        let Some(health) = known.get_mut(&key.name) else {
-            return;
-        };
-        if health.timer.is_none_or(|timer| timer <= now || at < timer) {
-            health.timer = Some(at);
-            self.queue.add_after(key.clone(), until(now, at));
-        }
     }
 
     async fn mark_pods_not_ready(&self, node: &Node, was_ready: Option<bool>) -> Outcome {

@@ -5,6 +5,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Backend, Client, EventRecorder, Informers, ObjectKey, Panics, User};
 use bytes::Bytes;
@@ -21,6 +22,10 @@ use crate::options::Options;
 use crate::table::{ROWS, Row};
 
 const FIX: &str = "it is retried automatically; if this lasts, correct or delete the object that it names, and report the bug with the log";
+
+/// A controller counts as standing still if keys wait and it takes none for this long: twice the timeout of a request.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const PROBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Runs all controllers until `shutdown` is cancelled, and returns when every one of them has stopped.
 ///
@@ -122,12 +127,32 @@ async fn run_controller(
         for _ in 0..row.workers {
             workers.spawn(work(row, queue.clone(), controller.clone(), panics.clone()));
         }
-        workers.join_next().await
+        tokio::select! {
+            ended = workers.join_next() => ended,
+            () = report_stalls(&queue, context.health.check(row.name, FIX)) => None,
+        }
     };
     let ended = context.shutdown.run_until_cancelled(working).await;
     // What is under way is dropped: the next run looks at every key again.
     workers.shutdown().await;
     ended.flatten().unwrap_or(Ok(()))
+}
+
+/// Fails the check while the workers take no key. Never returns.
+async fn report_stalls(queue: &Queue, check: Check) {
+    let is_stalled = || queue.stalled_for() >= STALL_TIMEOUT;
+    loop {
+        tokio::time::sleep(PROBE_PERIOD).await;
+        if is_stalled() {
+            check.fail(format_args!(
+                "objects wait, and none was taken for {STALL_TIMEOUT:?}"
+            ));
+            while is_stalled() {
+                tokio::time::sleep(PROBE_PERIOD).await;
+            }
+            check.pass();
+        }
+    }
 }
 
 async fn work(

@@ -81,7 +81,16 @@ impl<K: Kind> Informer<K> {
 
     /// Returns the object's key, unless it cannot be parsed.
     pub(super) fn apply(&self, json: Bytes) -> Option<ObjectKey> {
-        let failed = |error: &serde_json::Error| tracing::error!(kind = K::KIND, %error, "informer failed to decode an object");
+        let failed = |error: &serde_json::Error| {
+            let key = ObjectKey::of_json(&json);
+            // The error's own text may quote a value of a Secret.
+            let message = format!(
+                "the informer cannot decode the {} {key}, at byte {}",
+                K::KIND,
+                error.column()
+            );
+            self.0.panics.fail(K::KIND, &key, message);
+        };
         let new = (self.0.parse)(&json).inspect_err(failed).ok()?;
         let key = ObjectKey::of(new.as_ref());
         let handlers = self.0.handlers.read();
@@ -111,7 +120,7 @@ impl<K: Kind> Informer<K> {
     pub(super) fn remove(&self, key: &ObjectKey) {
         let handlers = self.0.handlers.read();
         let Some(entry) = self.store().get(key) else {
-            return;
+            return self.0.panics.forget(K::KIND, key);
         };
         let old = self.take(&entry);
         let mut store = self.0.store.write();

@@ -108,3 +108,21 @@ fn indexes_and_handlers_get_the_old_version_of_a_pod_that_was_not_parsed_any_mor
     assert_eq!([found("2"), found("3")], [[0, 0], [1, 1]]);
     assert_eq!(*olds.lock(), ["1", "2"]);
 }
+
+#[test]
+fn an_object_that_cannot_be_decoded_fails_the_check_until_it_is_fixed_or_gone() {
+    let health = health::Health::default();
+    let pods = Informer::<Pod>::new(Arc::new(Panics::new(health.check("test", ""))));
+    let broken = json!({"metadata": {"namespace": "ns", "name": "1"}, "spec": 1}).to_string();
+    pods.apply(broken.clone().into());
+    assert!(
+        health.problems()[0]
+            .cause
+            .contains("cannot decode the Pod ns/1")
+    );
+    pods.remove(&ObjectKey::new("ns", "1"));
+    assert_eq!(health.problems(), []);
+    pods.apply(broken.into());
+    pods.apply(pod(1, 1));
+    assert_eq!(health.problems(), []);
+}

@@ -114,8 +114,6 @@ pub(super) struct NodeHealth {
     pub(super) uid: String,
     /// None before its first look.
     pub(super) was_ready: Option<bool>,
-    /// When the node is looked at again without any change.
-    pub(super) timer: Option<Timestamp>,
 }
 
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {

@@ -82,10 +82,11 @@ impl Batcher {
         let (now, delay) = (Instant::now(), self.churn.scale(STATUS_DELAY));
         let postpones = may_wait && !delay.is_zero() && {
             let mut postponed = self.postponed.lock();
-            now < *postponed.entry(key.clone()).or_insert_with(|| {
-                self.queue.add_after(key.clone(), delay);
-                now + delay
-            })
+            let due = *postponed.entry(key.clone()).or_insert(now + delay);
+            if now < due {
+                self.queue.add_after(key.clone(), due - now);
+            }
+            now < due
         };
         if !postpones {
             self.forget(key);
@@ -138,5 +139,26 @@ mod tests {
             reconciled < 150 && (4..=5).contains(&written),
             "{reconciled}, {written}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_postponed_status_is_written_although_an_earlier_timer_replaced_its_own() {
+        let batcher = Batcher {
+            queue: Queue::new(),
+            churn: Churn::new(),
+            period: SHORT_BATCH,
+            postponed: Arc::default(),
+        };
+        let key = ObjectKey::default();
+        batcher.churn.add(2.0 * QUIET_BURST);
+        assert!(batcher.postpones(&key, true));
+        batcher.add(key.clone());
+        for postpones in [true, false] {
+            tokio::time::timeout(STATUS_DELAY, batcher.queue.next())
+                .await
+                .expect("the key comes again");
+            assert_eq!(batcher.postpones(&key, true), postpones);
+            batcher.queue.done(&key);
+        }
     }
 }
