@@ -6,6 +6,7 @@
 //! Upstream: `pkg/controller/deployment`.
 
 mod plan;
+mod postponed;
 mod revision;
 mod status;
 
@@ -26,6 +27,7 @@ use crate::support::{
     route_dependents,
 };
 use plan::{Scale, Strategy};
+use postponed::Postponed;
 use status::{Progress, Reporter};
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -59,6 +61,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context: context.clone(),
         queue: queue.clone(),
         batcher,
+        postponed: Postponed::default(),
         deployments,
         replica_sets,
         pods,
@@ -90,6 +93,7 @@ struct DeploymentController {
     context: Context,
     queue: Queue,
     batcher: Batcher,
+    postponed: Postponed,
     deployments: Informer<Deployment>,
     replica_sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
@@ -121,6 +125,7 @@ impl Controller for DeploymentController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(deployment) = self.deployments.get(key) else {
             self.batcher.forget(key);
+            self.postponed.forget(key);
             return Ok(());
         };
         let selector = selector(&deployment)?;
@@ -423,14 +428,17 @@ impl DeploymentController {
     async fn report(&self, rollout: &Rollout, progress: Progress) -> Outcome {
         let now = self.context.now();
         let deployment = &rollout.deployment;
+        let known = self.postponed.as_if_written(deployment);
+        let known = known.as_ref().unwrap_or(deployment);
         let status =
-            Reporter::new(now).status(deployment, rollout.new.as_ref(), &rollout.all(), progress);
+            Reporter::new(now).status(known, rollout.new.as_ref(), &rollout.all(), progress);
         let (key, is_news) = (
             ObjectKey::of(deployment),
             deployment.status.as_ref() != Some(&status),
         );
-        let may_wait = is_news && !status::is_complete_as(deployment, &status);
+        let may_wait = postponed::may_wait(deployment, &status);
         if self.batcher.postpones(&key, may_wait) {
+            self.postponed.remember(deployment, status);
             return Ok(());
         }
         if is_news {
@@ -440,8 +448,9 @@ impl DeploymentController {
             };
             self.context.client.replace(&changed, "status").await?;
         } else if let Some(wait) = status::until_deadline(deployment, &status, now) {
-            self.queue.add_after(key, wait);
+            self.queue.add_after(key.clone(), wait);
         }
+        self.postponed.forget(&key);
         Ok(())
     }
 

@@ -75,7 +75,11 @@ pub(super) fn until_deadline(
     now: Timestamp,
 ) -> Option<Duration> {
     let condition = find(Some(status), PROGRESSING)?;
-    if is_complete_as(deployment, status) || has_reason(Some(condition), TIMED_OUT) {
+    // A rollout that was complete once has no deadline, even if a pod is no longer ready.
+    let has_ended = [COMPLETE, TIMED_OUT]
+        .iter()
+        .any(|end| has_reason(Some(condition), end));
+    if has_ended || is_complete_as(deployment, status) {
         return None;
     }
     // A second more, so that the deadline has surely passed then.
