@@ -11,7 +11,7 @@ use api_client::{
 };
 use async_trait::async_trait;
 use health::Health;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -86,4 +86,13 @@ pub(crate) fn enqueue_on_change<K: Kind>(informer: &Informer<K>, queue: &Queue) 
 /// From now until `at`; zero when that has passed.
 pub(crate) fn until(now: Timestamp, at: Timestamp) -> Duration {
     Duration::try_from(at.duration_since(now)).unwrap_or(Duration::ZERO)
+}
+
+/// A time plus a duration, where users choose either. It stops at the ends of the calendar.
+pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
+    time.checked_add(duration)
+        .unwrap_or(match duration.is_negative() {
+            true => Timestamp::MIN,
+            false => Timestamp::MAX,
+        })
 }

@@ -158,7 +158,7 @@ impl DaemonSetController {
             Current::Collision => {
                 let mut set = set.clone();
                 let status = set.status.get_or_insert_default();
-                status.collision_count = Some(collision_count.unwrap_or(0) + 1);
+                status.collision_count = Some(collision_count.unwrap_or(0).saturating_add(1));
                 self.context.client.update_status(&set).await?;
                 Err(Error::NotReady(format!(
                     "the hash of {}'s template collides",

@@ -281,7 +281,7 @@ impl DeploymentController {
         let Some(new) = &rollout.new else {
             return Ok(());
         };
-        let next = revision::highest(&rollout.old) + 1;
+        let next = revision::highest(&rollout.old).saturating_add(1);
         if let Some(changed) = revision::synced(&rollout.deployment, new, next) {
             rollout.new = Some(self.context.client.update(&changed).await?);
         }
@@ -404,7 +404,7 @@ impl DeploymentController {
         }
         let mut deployment = rollout.deployment.clone();
         let status = deployment.status.get_or_insert_default();
-        status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
+        status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
         self.context.client.update_status(&deployment).await?;
         Err(Error::NotReady(rejection.to_string()))
     }

@@ -201,7 +201,11 @@ impl DisruptionController {
                 scales.insert(owner.uid.clone(), 0);
             }
         }
-        budget::expected(budget, scales.values().sum(), unmanaged)
+        budget::expected(
+            budget,
+            crate::support::total(scales.into_values()),
+            unmanaged,
+        )
     }
 
     /// The uid of what decides about the number of an owner's pods, and that number.

@@ -15,7 +15,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::context::{Context, Controller, Queue, until};
+use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{
@@ -115,10 +115,10 @@ fn fenced_at(pod: &Pod, node: &Node, now: Timestamp) -> Option<Timestamp> {
     let mut since = unreachable
         .iter()
         .filter_map(|taint| taint.time_added.as_ref());
-    let begun = evicted.max(since.next()?.0 + FENCE_TIMEOUT);
+    let begun = evicted.max(after(since.next()?.0, FENCE_TIMEOUT));
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(0);
-    Some(begun + SignedDuration::from_secs(grace))
+    Some(after(begun, SignedDuration::from_secs(grace)))
 }
 
 struct PodGc {

@@ -137,7 +137,7 @@ impl StatefulSetController {
             Current::Collision => {
                 let mut set = set.clone();
                 set.status.get_or_insert_default().collision_count =
-                    Some(collision_count.unwrap_or(0) + 1);
+                    Some(collision_count.unwrap_or(0).saturating_add(1));
                 self.context.client.update_status(&set).await?;
                 return Err(Error::NotReady(format!(
                     "the hash of {}'s template collides",

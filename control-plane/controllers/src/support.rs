@@ -47,3 +47,8 @@ pub(crate) fn nonzero(count: i32) -> Option<i32> {
 pub(crate) fn count(objects: usize) -> i32 {
     i32::try_from(objects).unwrap_or(i32::MAX)
 }
+
+/// The sum of counts that users choose. It stops at the largest count.
+pub(crate) fn total(counts: impl IntoIterator<Item = i32>) -> i32 {
+    counts.into_iter().fold(0, i32::saturating_add)
+}

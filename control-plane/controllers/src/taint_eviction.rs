@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use crate::context::{Context, Controller, Queue, until};
+use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{Meta, is_terminal, node_name, taints};
@@ -164,7 +164,7 @@ pub(crate) fn eviction_time(pod: &Pod, taints: &[Taint], now: Timestamp) -> Opti
                 .as_ref()
                 .map_or(now, |t| t.0)
                 .max(pod.created());
-            let at = since + SignedDuration::from_secs(seconds);
+            let at = after(since, SignedDuration::from_secs(seconds));
             earliest = Some(earliest.map_or(at, |known| known.min(at)));
         }
     }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
+use crate::context::{Context, Controller, Queue, after, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::Meta;
 
@@ -71,7 +71,10 @@ fn expiry(job: &Job) -> Option<Timestamp> {
     let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
     let end = conditions
         .find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True")?;
-    Some(end.last_transition_time.as_ref()?.0 + SignedDuration::from_secs(ttl.into()))
+    Some(after(
+        end.last_transition_time.as_ref()?.0,
+        SignedDuration::from_secs(ttl.into()),
+    ))
 }
 
 #[cfg(test)]

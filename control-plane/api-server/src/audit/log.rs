@@ -230,7 +230,11 @@ fn open(path: &Path) -> io::Result<(File, u64)> {
 impl LogFile {
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         let length = lines.len() as u64;
-        let limit = self.config.max_size_megabytes.max(1) * MEGABYTE;
+        let limit = self
+            .config
+            .max_size_megabytes
+            .max(1)
+            .saturating_mul(MEGABYTE);
         if self.size > 0 && self.size + length > limit {
             self.rotate()?;
         }

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
+use crate::context::{Context, Controller, Queue, after, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::Meta;
 
@@ -72,7 +72,7 @@ fn expiry(request: &CertificateSigningRequest) -> Timestamp {
         .filter_map(|c| {
             c.last_update_time
                 .as_ref()
-                .map(|t| t.0 + DECIDED_EXPIRATION)
+                .map(|t| after(t.0, DECIDED_EXPIRATION))
         })
         .min();
     decided.unwrap_or_else(|| request.created() + PENDING)

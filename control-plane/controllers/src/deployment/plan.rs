@@ -5,7 +5,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::revision::{DESIRED_REPLICAS, MAX_REPLICAS, revision};
 use crate::error::Outcome;
-use crate::support::{Meta, scaled_value};
+use crate::support::{Meta, scaled_value, total};
 
 /// How a deployment replaces old pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,12 @@ fn fence_posts(deployment: &Deployment) -> (i32, i32) {
     }
 }
 
-pub(super) fn max_surge(deployment: &Deployment) -> i32 {
+/// The most pods during a rollout.
+pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
+    wanted(deployment).saturating_add(max_surge(deployment))
+}
+
+fn max_surge(deployment: &Deployment) -> i32 {
     match Strategy::of(deployment) {
         Strategy::Recreate => 0,
         Strategy::RollingUpdate => fence_posts(deployment).0,
@@ -109,7 +114,7 @@ pub(super) fn new_replicas(deployment: &Deployment, total: i32, own: i32) -> Out
     if Strategy::of(deployment) == Strategy::Recreate {
         return Ok(wanted);
     }
-    let limit = wanted + max_surge(deployment);
+    let limit = max_replicas(deployment);
     if total >= limit {
         return Ok(own);
     }
@@ -138,11 +143,11 @@ pub(super) fn rolling(
     old: &[ReplicaSet],
 ) -> Outcome<Vec<Scale>> {
     let wanted = wanted(deployment);
-    let old_total: i32 = old.iter().map(size).sum();
+    let old_total = total(old.iter().map(size));
     let to = if size(new) > wanted {
         wanted
     } else {
-        new_replicas(deployment, old_total + size(new), size(new))?
+        new_replicas(deployment, old_total.saturating_add(size(new)), size(new))?
     };
     let up = scale_to(new, to);
     if !up.is_empty() {
@@ -152,8 +157,7 @@ pub(super) fn rolling(
         return Ok(Vec::new());
     }
     let least_available = wanted - max_unavailable(deployment);
-    let new_unavailable = size(new) - available(new);
-    let removable = old_total + size(new) - least_available - new_unavailable;
+    let removable = (old_total - least_available).saturating_add(available(new));
     if removable <= 0 {
         return Ok(Vec::new());
     }
@@ -192,7 +196,7 @@ fn shrink_old(
     }
     // The status of a set that was just scaled down still counts the pods that are going.
     let staying = |set: &ReplicaSet| available(set).min(size(set));
-    let available_now: i32 = old.iter().map(staying).sum::<i32>() + staying(new);
+    let available_now = total(old.iter().chain([new]).map(staying));
     let mut healthy_left = available_now - least_available;
     for (set, size) in &mut sizes {
         let taken = healthy_left.min(*size).max(0);
@@ -255,11 +259,11 @@ fn is_saturated(deployment: &Deployment, set: &ReplicaSet) -> bool {
 fn share(deployment: &Deployment, mut active: Vec<&ReplicaSet>) -> Vec<Scale> {
     let wanted = wanted(deployment);
     let allowed = if wanted > 0 {
-        wanted + max_surge(deployment)
+        max_replicas(deployment)
     } else {
         0
     };
-    let to_add = allowed - active.iter().map(|set| size(set)).sum::<i32>();
+    let to_add = allowed - total(active.iter().map(|set| size(set)));
     active.sort_by(|a, b| {
         let age = a.created().cmp(&b.created());
         let tie = if to_add > 0 { age.reverse() } else { age };
@@ -268,18 +272,18 @@ fn share(deployment: &Deployment, mut active: Vec<&ReplicaSet>) -> Vec<Scale> {
             .then(tie)
             .then_with(|| a.name().cmp(b.name()))
     });
-    let mut added = 0;
+    let mut left = to_add;
     let mut steps: Vec<Scale> = Vec::with_capacity(active.len());
     for set in active {
-        let proportion = proportion(deployment, set, to_add, to_add - added);
-        added += proportion;
+        let proportion = proportion(deployment, set, to_add, left);
+        left = left.saturating_sub(proportion);
         steps.push(Scale {
             name: set.name().into(),
-            to: size(set) + proportion,
+            to: size(set).saturating_add(proportion),
         });
     }
     if let Some(largest) = steps.first_mut() {
-        largest.to = (largest.to + to_add - added).max(0);
+        largest.to = largest.to.saturating_add(left).max(0);
     }
     steps
 }
@@ -308,9 +312,9 @@ fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
     if before == 0 {
         return 0;
     }
-    let after = f64::from(wanted(deployment) + max_surge(deployment));
+    let after = f64::from(max_replicas(deployment));
     let resized = f64::from(size(set)) * after / f64::from(before);
-    // Replica counts are far below the limits of i32.
+    // The cast saturates.
     resized.round() as i32 - size(set)
 }
 

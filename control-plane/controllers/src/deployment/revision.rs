@@ -7,9 +7,9 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::plan::{max_surge, new_replicas, size, wanted};
+use super::plan::{max_replicas, new_replicas, size, wanted};
 use crate::error::Outcome;
-use crate::support::{Meta, computed_hash, owner_reference};
+use crate::support::{Meta, computed_hash, owner_reference, total};
 
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
@@ -102,7 +102,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
         .insert(TEMPLATE_HASH.into(), hash.clone());
     let longest = NAME_LIMIT - 1 - hash.len();
     let name: String = deployment.name().chars().take(longest).collect();
-    let existing = old.iter().map(size).sum();
+    let existing = total(old.iter().map(size));
     let mut set = ReplicaSet {
         metadata: ObjectMeta {
             name: Some(format!("{name}-{hash}")),
@@ -120,7 +120,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
         status: None,
     };
     let annotations = set.metadata.annotations.get_or_insert_default();
-    annotate(deployment, annotations, highest(old) + 1);
+    annotate(deployment, annotations, highest(old).saturating_add(1));
     annotate_replicas(deployment, annotations);
     Ok(set)
 }
@@ -164,10 +164,7 @@ pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Opti
 fn annotate_replicas(deployment: &Deployment, annotations: &mut BTreeMap<String, String>) {
     let wanted = wanted(deployment);
     annotations.insert(DESIRED_REPLICAS.into(), wanted.to_string());
-    annotations.insert(
-        MAX_REPLICAS.into(),
-        (wanted + max_surge(deployment)).to_string(),
-    );
+    annotations.insert(MAX_REPLICAS.into(), max_replicas(deployment).to_string());
 }
 
 /// Copies the deployment's annotations and raises the revision to `next`, remembering the former one.

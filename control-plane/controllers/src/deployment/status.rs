@@ -7,8 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::plan::{actual, available, is_paused, max_unavailable, size, wanted};
-use crate::context::until;
-use crate::support::{Meta, nonzero};
+use crate::context::{after, until};
+use crate::support::{Meta, nonzero, total};
 
 const AVAILABLE: &str = "Available";
 const PROGRESSING: &str = "Progressing";
@@ -65,7 +65,10 @@ fn has_reason(condition: Option<&DeploymentCondition>, reason: &str) -> bool {
 
 fn deadline(deployment: &Deployment, condition: &DeploymentCondition) -> Option<Timestamp> {
     let seconds = deadline_seconds(deployment)?;
-    Some(condition.last_update_time.as_ref()?.0 + SignedDuration::from_secs(seconds.into()))
+    Some(after(
+        condition.last_update_time.as_ref()?.0,
+        SignedDuration::from_secs(seconds.into()),
+    ))
 }
 
 /// When a rollout that makes no progress has to be looked at again.
@@ -232,8 +235,7 @@ impl Reporter {
         new: Option<&ReplicaSet>,
         all: &[&ReplicaSet],
     ) -> DeploymentStatus {
-        let sum =
-            |count: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|set| count(set)).sum::<i32>();
+        let sum = |count: &dyn Fn(&ReplicaSet) -> i32| total(all.iter().map(|set| count(set)));
         let ready = |set: &ReplicaSet| {
             set.status
                 .as_ref()
@@ -251,7 +253,9 @@ impl Reporter {
             ready_replicas: nonzero(sum(&ready)),
             available_replicas: nonzero(available),
             unavailable_replicas: nonzero((sum(&size) - available).max(0)),
-            terminating_replicas: all.iter().map(|set| terminating(set)).sum(),
+            terminating_replicas: all
+                .iter()
+                .try_fold(0, |sum, set| Some(terminating(set)?.saturating_add(sum))),
             collision_count: current.and_then(|s| s.collision_count),
             conditions: current.and_then(|s| s.conditions.clone()),
         }

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use crate::context::after;
 use crate::error::{Error, Outcome};
 use crate::support::{Meta, count, is_ready, scaled_value};
 
@@ -70,7 +71,7 @@ pub(super) fn disrupted_pods(
         let there = pods
             .iter()
             .any(|pod| pod.name() == name && !pod.is_deleting());
-        let ends = since.0 + DELETION_TIMEOUT;
+        let ends = after(since.0, DELETION_TIMEOUT);
         let counts = there && ends > now;
         if counts {
             recheck = Some(recheck.map_or(ends, |known| known.min(ends)));

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::context::{Context, Controller, Queue, until};
+use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_terminal};
 
@@ -49,7 +49,10 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
         return None;
     }
     let since = target.last_transition_time.as_ref();
-    Some(since.map_or(Timestamp::UNIX_EPOCH, |time| time.0) + TIMEOUT)
+    Some(after(
+        since.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
+        TIMEOUT,
+    ))
 }
 
 #[async_trait]

@@ -232,7 +232,11 @@ fn clean_uncounted(job: &mut Job, tracked: &BTreeSet<String>) -> bool {
         let before = uids.len();
         uids.retain(|uid| tracked.contains(uid));
         if uids.len() != before {
-            *number = Some(number.unwrap_or(0) + count(before - uids.len()));
+            *number = Some(
+                number
+                    .unwrap_or(0)
+                    .saturating_add(count(before - uids.len())),
+            );
             counted = true;
         }
         if uids.is_empty() {

@@ -10,7 +10,8 @@ use super::Sync;
 use super::indexes::{self, completion_index};
 use super::pods::{is_failed, newly_finished};
 use super::policy;
-use crate::support::{count, phase};
+use crate::context::after;
+use crate::support::{count, phase, total};
 
 pub(super) const COMPLETE: &str = "Complete";
 pub(super) const FAILED: &str = "Failed";
@@ -102,7 +103,10 @@ pub(super) fn deadline(job: &Job) -> Option<Timestamp> {
         .as_ref()?
         .active_deadline_seconds
         .filter(|_| !is_suspended(job))?;
-    Some(job.status.as_ref()?.start_time.as_ref()?.0 + SignedDuration::from_secs(seconds))
+    Some(after(
+        job.status.as_ref()?.start_time.as_ref()?.0,
+        SignedDuration::from_secs(seconds),
+    ))
 }
 
 pub(super) fn count_pods(sync: &Sync) -> PodCounts {
@@ -120,12 +124,16 @@ pub(super) fn count_pods(sync: &Sync) -> PodCounts {
         .filter(|pod| policy::match_policy(policy, pod).counts)
         .count();
     let mut numbers = PodCounts {
-        succeeded: status.succeeded.unwrap_or(0)
-            + count(finished.succeeded.len())
-            + count(uncounted.succeeded.map_or(0, |all| all.len())),
-        failed: status.failed.unwrap_or(0)
-            + count(counted)
-            + count(uncounted.failed.map_or(0, |all| all.len())),
+        succeeded: total([
+            status.succeeded.unwrap_or(0),
+            count(finished.succeeded.len()),
+            count(uncounted.succeeded.map_or(0, |all| all.len())),
+        ]),
+        failed: total([
+            status.failed.unwrap_or(0),
+            count(counted),
+            count(uncounted.failed.map_or(0, |all| all.len())),
+        ]),
         ..PodCounts::default()
     };
     if is_indexed(&sync.job) {
@@ -245,7 +253,7 @@ fn restarts_exceed(sync: &Sync, spec: &JobSpec, limit: i32) -> bool {
                 .flatten()
                 .chain(status.container_statuses.iter().flatten())
         });
-    let restarts: i32 = statuses.map(|status| status.restart_count).sum();
+    let restarts = total(statuses.map(|status| status.restart_count));
     if limit == 0 {
         restarts > 0
     } else {

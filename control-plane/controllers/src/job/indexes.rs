@@ -72,9 +72,9 @@ pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32)
         annotated(pod, IGNORED_FAILURE_COUNT),
     );
     if policy::match_policy(policy, pod).counts {
-        (counted + 1, ignored)
+        (counted.saturating_add(1), ignored)
     } else {
-        (counted, ignored + 1)
+        (counted, ignored.saturating_add(1))
     }
 }
 

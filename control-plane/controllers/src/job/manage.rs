@@ -203,7 +203,7 @@ fn startable(sync: &Sync, pending: Vec<i32>, now: Timestamp) -> (Vec<i32>, Optio
         };
         let (counted, ignored) = indexes::failure_counts_after(sync, Some(failed));
         pause_left(
-            u32::try_from(counted + ignored).unwrap_or(0),
+            u32::try_from(counted.saturating_add(ignored)).unwrap_or(0),
             finished_at(failed).unwrap_or(now),
             now,
         )

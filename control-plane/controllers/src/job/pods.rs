@@ -12,7 +12,7 @@ use super::Sync;
 use super::decision::{completions, is_indexed};
 use super::indexes::completion_index;
 use super::policy::only_replace_failed;
-use crate::context::until;
+use crate::context::{after, until};
 use crate::support::{Meta, PodSummary, phase, pods_to_delete};
 
 /// Pause after the first failure; it doubles with each further one.
@@ -109,8 +109,11 @@ pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Dura
     // The pause is at most ten minutes.
     until(
         now,
-        last + k8s_openapi::jiff::SignedDuration::from_secs(
-            i64::try_from(pause.as_secs()).unwrap_or(0),
+        after(
+            last,
+            k8s_openapi::jiff::SignedDuration::from_secs(
+                i64::try_from(pause.as_secs()).unwrap_or(0),
+            ),
         ),
     )
 }

@@ -15,7 +15,9 @@ use super::claims;
 use super::identity::{self, ordinal};
 use crate::error::Outcome;
 use crate::support::history::REVISION_HASH;
-use crate::support::{Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value};
+use crate::support::{
+    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value,
+};
 
 /// The revision that pods had, and the one they are to get.
 pub(super) struct Revisions {
@@ -87,15 +89,14 @@ fn starts_updated(set: &StatefulSet, ordinal: i32) -> bool {
     let first = first_ordinal(set);
     match strategy.and_then(|s| s.rolling_update.as_ref()) {
         None => {
-            ordinal
-                >= first
-                    + set
-                        .status
-                        .as_ref()
-                        .and_then(|s| s.current_replicas)
-                        .unwrap_or(0)
+            ordinal - first
+                >= set
+                    .status
+                    .as_ref()
+                    .and_then(|s| s.current_replicas)
+                    .unwrap_or(0)
         }
-        Some(rolling) => ordinal >= first + rolling.partition.unwrap_or(0),
+        Some(rolling) => ordinal - first >= rolling.partition.unwrap_or(0),
     }
 }
 
@@ -114,13 +115,16 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> Outcome<Vec<Action>> {
     let (first, wanted) = (first_ordinal(set), replicas(set));
-    let range = first..first + wanted;
-    let mut members: Vec<Option<Arc<Pod>>> = vec![None; usize::try_from(wanted).unwrap_or(0)];
+    let range = first..first.saturating_add(wanted);
+    // The work follows the pods that exist, not the number that is asked for. Further ordinals come in later rounds.
+    let mut members = vec![None; range.len().min(pods.len() + BURST_REPLICAS)];
     let mut condemned = Vec::new();
     for pod in pods {
         match ordinal(set, pod) {
             Some(at) if range.contains(&at) => {
-                members[usize::try_from(at - first).unwrap_or(0)] = Some(pod.clone());
+                if let Some(member) = members.get_mut(usize::try_from(at - first).unwrap_or(0)) {
+                    *member = Some(pod.clone());
+                }
             }
             Some(at) => condemned.push((at, pod.clone())),
             None => {}
@@ -446,5 +450,12 @@ mod tests {
             report(&["0:new:ready", "1:new:ready"]),
             "2 ready=Some(2) current=Some(2) updated=Some(2) new"
         );
+    }
+
+    #[test]
+    fn the_largest_set_is_planned_in_rounds() {
+        let set = set(i32::MAX, "Parallel", json!({"partition": i32::MAX}));
+        let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH).expect("a plan");
+        assert_eq!(actions.len(), BURST_REPLICAS);
     }
 }

@@ -99,13 +99,13 @@ pub(crate) async fn ensure_current<O: Kind>(
             return Ok(Current::Revision(found.clone()));
         }
         let raised = ControllerRevision {
-            revision: highest + 1,
+            revision: highest.saturating_add(1),
             ..(**found).clone()
         };
         return Ok(Current::Revision(Arc::new(client.update(&raised).await?)));
     }
     let mut revision = new_revision(owner, naming, template, data, collision_count);
-    revision.revision = highest + 1;
+    revision.revision = highest.saturating_add(1);
     match client.create(Some(Meta::namespace(owner)), &revision).await {
         Ok(created) => Ok(Current::Revision(Arc::new(created))),
         Err(status) if is_already_exists(&status) => {

@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Meta, PodSummary};
+use crate::context::after;
 
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status
@@ -87,7 +88,10 @@ impl Readiness {
 
     /// How long a ready pod still has to stay so until it counts as available.
     fn available_in(self, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
-        let at = self.ready_since()? + SignedDuration::from_secs(min_ready_seconds.into());
+        let at = after(
+            self.ready_since()?,
+            SignedDuration::from_secs(min_ready_seconds.into()),
+        );
         Some(crate::context::until(now, at))
     }
 }

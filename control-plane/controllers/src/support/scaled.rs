@@ -19,13 +19,13 @@ pub(crate) fn scaled_value(value: &IntOrString, total: i32, round_up: bool) -> O
         .strip_suffix('%')
         .and_then(|number| number.parse().ok())
         .ok_or_else(invalid)?;
-    let product = percent * i64::from(total);
+    let product = i128::from(percent) * i128::from(total);
     let scaled = if round_up {
         (product + 99).div_euclid(100)
     } else {
         product.div_euclid(100)
     };
-    i32::try_from(scaled).map_err(|_| invalid())
+    Ok(scaled.clamp(0, i32::MAX.into()) as i32)
 }
 
 #[cfg(test)]

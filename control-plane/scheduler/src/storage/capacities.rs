@@ -46,7 +46,7 @@ impl StorageCapacities {
             largest_volume(pool).is_some_and(|largest| largest.value() >= size)
                 && (before == 0
                     || total_capacity(pool)
-                        .is_none_or(|capacity| capacity.value() - before >= size))
+                        .is_none_or(|capacity| capacity.value().saturating_sub(before) >= size))
                 && selector_matches(pool.node_topology.as_ref(), labels)
         })
     }

@@ -108,7 +108,10 @@ fn grace(
     let period = if period < 0 { 1 } else { period };
     set_deletion(object, now, period);
     if object.generation() > 0 {
-        object.set(&["metadata", "generation"], object.generation() + 1);
+        object.set(
+            &["metadata", "generation"],
+            object.generation().saturating_add(1),
+        );
     }
     Grace::Seconds(period)
 }
@@ -116,8 +119,8 @@ fn grace(
 fn shorten(object: &mut Value, since: &str, running: i64, asked: i64, now: Timestamp) -> Grace {
     let started = since
         .parse::<Timestamp>()
-        .map_or(now.as_second(), |t| t.as_second() - running);
-    let end = started + asked;
+        .map_or(now.as_second(), |t| t.as_second().saturating_sub(running));
+    let end = started.saturating_add(asked);
     let (end, period) = match end < now.as_second() {
         // The period is over, but a graceful delete still lets the node have the last word.
         true => (now.as_second(), asked.min(1)),
@@ -130,7 +133,7 @@ fn shorten(object: &mut Value, since: &str, running: i64, asked: i64, now: Times
 }
 
 fn set_deletion(object: &mut Value, now: Timestamp, seconds: i64) {
-    let at = Timestamp::from_second(now.as_second() + seconds).unwrap_or(now);
+    let at = Timestamp::from_second(now.as_second().saturating_add(seconds)).unwrap_or(now);
     object.set(&["metadata", "deletionTimestamp"], format_time(at));
     object.set(&["metadata", "deletionGracePeriodSeconds"], seconds);
 }
@@ -139,7 +142,10 @@ fn set_deletion(object: &mut Value, now: Timestamp, seconds: i64) {
 fn mark(object: &mut Value, now: Timestamp) {
     if !object.is_being_deleted() {
         if object.generation() > 0 {
-            object.set(&["metadata", "generation"], object.generation() + 1);
+            object.set(
+                &["metadata", "generation"],
+                object.generation().saturating_add(1),
+            );
         }
         object.set(&["metadata", "deletionTimestamp"], format_time(now));
     }

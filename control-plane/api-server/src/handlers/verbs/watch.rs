@@ -23,6 +23,8 @@ use crate::storage::scope::ReadRevision;
 
 /// How long a watch without `timeoutSeconds` lasts at least; at most twice that, so that not all end together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
+/// A longer `timeoutSeconds` is cut to this, which the clock can always add.
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn run(
     core: &Core,
@@ -57,7 +59,7 @@ pub(super) async fn run(
         }
     };
     let timeout = match query.timeout_seconds {
-        Some(seconds) if seconds > 0 => Duration::from_secs(seconds),
+        Some(seconds) if seconds > 0 => Duration::from_secs(seconds).min(LONGEST_TIMEOUT),
         _ => DEFAULT_TIMEOUT + DEFAULT_TIMEOUT.mul_f64(rand::rng().random_range(0.0..1.0)),
     };
     let events = WatchBody::new(
