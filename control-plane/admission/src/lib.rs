@@ -17,7 +17,6 @@ pub use interfaces::{
     Admission, Attributes, CommitPlan, CompanionWrite, DeleteOptions, GroupVersionKind,
     ObjectInterfaces, Operation, OperationOptions, ResourceMapping,
 };
-pub use metrics::AdmissionMetrics;
 pub use plugins::is_forbidden_node_label;
 pub use plugins::{
     AdmissionContext, AdmissionOptions, DefaultTolerations, admission_plugins, run_quota_controller,

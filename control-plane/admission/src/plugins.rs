@@ -51,7 +51,6 @@ use auth::Authorization;
 use serde_json::{Value, json};
 
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
-use crate::metrics::AdmissionMetrics;
 use crate::webhook::WebhookServers;
 
 pub use default_tolerations::DefaultTolerations;
@@ -69,7 +68,6 @@ pub struct AdmissionContext {
     pub options: AdmissionOptions,
     pub interfaces: Arc<dyn ObjectInterfaces>,
     pub webhook_servers: Arc<WebhookServers>,
-    pub metrics: AdmissionMetrics,
 }
 
 type Row = fn(&AdmissionContext) -> Arc<dyn Admission>;

@@ -22,7 +22,6 @@ pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
         options: Default::default(),
         interfaces: Arc::new(NoResources),
         webhook_servers: Arc::new(WebhookServers::new(Arc::new(Dialer::new(objects.clone())))),
-        metrics: Default::default(),
     }
 }
 

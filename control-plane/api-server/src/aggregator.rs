@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use crate::registry::snapshot::Registry;
 
 pub use availability::Availability;
-pub(crate) use metrics::AggregatorMetrics;
+use metrics::AggregatorMetrics;
 pub(crate) use proxy::proxy;
 pub(crate) use remote::{Remote, aggregator_user};
 
@@ -83,14 +83,13 @@ impl Aggregator {
         reader: Arc<dyn ObjectReader>,
         registry: Arc<Registry>,
         identity: Option<Arc<dyn ResolvesClientCert>>,
-        metrics: AggregatorMetrics,
     ) -> Self {
         Self {
             dialer,
             reader,
             registry,
             identity,
-            metrics,
+            metrics: AggregatorMetrics::default(),
             now: ArcSwap::default(),
             changes: Arc::default(),
         }

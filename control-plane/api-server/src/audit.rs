@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use auth::{RequestInfo, UserInfo};
-use prometheus_client::metrics::counter::Counter;
+use component_metrics::Component::ApiServer;
+use component_metrics::CounterVec;
 
 pub(crate) use record::{Received, Record};
 
@@ -61,11 +62,18 @@ pub enum AuditError {
     },
 }
 
-/// Lines that were made, and lines or writes that failed.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AuditCounters {
-    pub events: Counter,
-    pub errors: Counter,
+static EVENTS: CounterVec<0> =
+    ApiServer.counter("apiserver_audit_event_total", "Events of the audit log", []);
+static ERRORS: CounterVec<0> = ApiServer.counter(
+    "apiserver_audit_error_total",
+    "Events of the audit log that were lost",
+    [],
+);
+
+/// Shows the counters before their first event.
+pub(crate) fn register_metrics() {
+    EVENTS.with([]);
+    ERRORS.with([]);
 }
 
 /// The policy and the log. Cheap to clone.
@@ -84,15 +92,12 @@ impl Auditor {
     ///
     /// # Errors
     /// When the policy or the log's file cannot be used.
-    pub fn open(
-        config: &AuditConfig,
-        counters: AuditCounters,
-    ) -> Result<(Self, LogWriter), AuditError> {
+    pub fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
         let policy = match &config.policy_file {
             Some(path) => Policy::load(path)?,
             None => Policy::standard(),
         };
-        let (log, writer) = Log::open(config, counters)?;
+        let (log, writer) = Log::open(config)?;
         let shared = Shared {
             policy,
             in_process: config.policy_file.is_some(),

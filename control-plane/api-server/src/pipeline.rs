@@ -14,6 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Instant;
 
 use admission::RequestRecorder;
 use api_machinery::Status;
@@ -35,7 +36,7 @@ use crate::endpoints::options::{Query, is_pretty};
 use crate::endpoints::{Context, Request, Response, deadline, protobuf};
 use crate::handlers::authorization::require;
 use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
-use crate::metrics::RequestTimer;
+use crate::metrics::{RequestTimer, authentication};
 
 use crate::endpoints::warnings::add_warnings;
 use seats::Classified;
@@ -148,7 +149,9 @@ impl Core {
         *classified = self.classify(&user, &info, received.in_process);
         let classified = classified.as_ref();
         span.record("user", user.name.as_str());
+        let started = Instant::now();
         let decision = self.authorizer.authorize_async(&user, &info).await;
+        authentication::authorized(&decision, started);
         if let Some(record) = record {
             record.decided(&decision);
             record.track(recorder.clone());
@@ -302,10 +305,12 @@ impl Core {
             *record = begin(Some(&user));
             return Ok(user);
         }
+        let started = Instant::now();
         let found = self
             .authenticator
             .authenticate(received.headers, peer, info)
             .await;
+        authentication::authenticated(&found, started);
         let found = found.and_then(|user| {
             user.map(Arc::new)
                 .ok_or_else(|| Status::unauthorized("Unauthorized"))

@@ -109,13 +109,11 @@ impl ApiServer {
         let backend = Arc::new(Loopback::default());
         let (built_in, registry) = initial_registry(&table, &caches);
         let reader = Arc::new(CacheReader::new(caches.clone(), registry.clone()));
-        let metrics = Metrics::default();
         let dialer = Arc::new(Dialer::new(reader.clone()));
         let security = (config.security)(Inside {
             reader: reader.clone(),
             backend: backend.clone(),
             interfaces: backend.clone(),
-            admission_metrics: metrics.admission.clone(),
             dialer: dialer.clone(),
         });
         let aggregator = Aggregator::new(
@@ -123,7 +121,6 @@ impl ApiServer {
             reader.clone(),
             registry.clone(),
             security.front_proxy,
-            metrics.aggregator.clone(),
         );
         let core = Arc::new(Core {
             store,
@@ -137,8 +134,8 @@ impl ApiServer {
             scraper: Scraper::new(backend.clone()),
             flow: FlowControl::new(config.settings.inflight),
             heavy: HeavyWork::start().map_err(StartError::Threads)?,
-            audit: start_audit(config.audit, &metrics, &config.health, &drained, &tasks)?,
-            metrics,
+            audit: start_audit(config.audit, &config.health, &drained, &tasks)?,
+            metrics: Metrics::default(),
             settings: config.settings,
             documents: config.documents,
             extensions: config.extensions,
@@ -323,7 +320,6 @@ fn initial_registry(table: &KindTable, caches: &Caches) -> (Vec<Arc<Resource>>, 
 /// Opens the audit log, where one is configured, and supervises its writer.
 fn start_audit(
     config: Option<AuditConfig>,
-    metrics: &Metrics,
     health: &Health,
     stop: &CancellationToken,
     tasks: &TaskTracker,
@@ -331,7 +327,7 @@ fn start_audit(
     let Some(config) = config else {
         return Ok(None);
     };
-    let (auditor, writer) = Auditor::open(&config, metrics.audit.clone())?;
+    let (auditor, writer) = Auditor::open(&config)?;
     // Started here, so that a shutdown right after the start finds a thread to flush to.
     let mut first = Some(writer.clone().spawn());
     let check = health.check("audit-log", TASK_FIX);

@@ -22,7 +22,6 @@ use auth::Authorization;
 use super::AdmissionContext;
 use super::exempt::is_exempt;
 use crate::interfaces::{Admission, Attributes, ObjectInterfaces, Operation};
-use crate::metrics::AdmissionMetrics;
 use hooks::Hooks;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -32,7 +31,6 @@ struct Shared {
     reader: Arc<dyn ObjectReader>,
     interfaces: Arc<dyn ObjectInterfaces>,
     authorization: Authorization,
-    metrics: AdmissionMetrics,
     hooks: Hooks,
 }
 
@@ -42,7 +40,6 @@ impl Shared {
             reader: context.reader.clone(),
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
-            metrics: context.metrics.clone(),
             hooks: Hooks::new(context.reader.clone(), is_mutating),
         }
     }

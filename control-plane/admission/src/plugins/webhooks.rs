@@ -42,7 +42,7 @@ impl Shared {
             reader: reader.clone(),
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
-            dispatcher: Dispatcher::new(step, context.metrics.clone()),
+            dispatcher: Dispatcher::new(step),
             configurations: Configurations::new(reader, servers, plural),
         }
     }

@@ -13,11 +13,10 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, oneshot};
 
 use super::webhook::WebhookBackend;
-use super::{AuditConfig, AuditCounters, AuditError};
+use super::{AuditConfig, AuditError, ERRORS, EVENTS};
 
 /// Lines that wait for the disk, as in upstream's batch mode.
 const QUEUE_LIMIT: usize = 10_000;
@@ -41,15 +40,11 @@ pub(super) struct Log {
     queue: mpsc::Sender<Message>,
     /// Of the lines in the queue.
     bytes: Arc<AtomicUsize>,
-    counters: AuditCounters,
     pub(super) webhook: Option<Arc<WebhookBackend>>,
 }
 
 impl Log {
-    pub(super) fn open(
-        config: &AuditConfig,
-        counters: AuditCounters,
-    ) -> Result<(Self, LogWriter), AuditError> {
+    pub(super) fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
         let failed = |source| AuditError::Write {
             path: config.path.clone(),
             source,
@@ -60,17 +55,15 @@ impl Log {
         let writer = LogWriter {
             state: Arc::new(Mutex::new((lines, output))),
             bytes: bytes.clone(),
-            errors: counters.errors.clone(),
         };
         let webhook = config
             .webhook
             .clone()
-            .map(|config| Arc::new(WebhookBackend::new(config, counters.clone())));
+            .map(|config| Arc::new(WebhookBackend::new(config)));
         Ok((
             Self {
                 queue,
                 bytes,
-                counters,
                 webhook,
             },
             writer,
@@ -79,7 +72,7 @@ impl Log {
 
     /// Takes a line with its line feed.
     pub(super) fn write(&self, line: Vec<u8>) {
-        self.counters.events.inc();
+        EVENTS.with([]).inc();
         if let Some(webhook) = &self.webhook {
             webhook.push(&line);
         }
@@ -91,7 +84,8 @@ impl Log {
             return;
         }
         self.bytes.fetch_sub(length, Ordering::Relaxed);
-        if self.counters.errors.inc() == 0 {
+        ERRORS.with([]).inc();
+        if ERRORS.with([]).get() == 1 {
             tracing::error!("audit log queue is full; dropping events");
         }
     }
@@ -109,7 +103,6 @@ impl Log {
 pub(crate) struct LogWriter {
     state: Arc<Mutex<(mpsc::Receiver<Message>, Output)>>,
     bytes: Arc<AtomicUsize>,
-    errors: Counter,
 }
 
 impl LogWriter {
@@ -121,7 +114,7 @@ impl LogWriter {
         let spawned = thread.spawn(move || {
             let _ = ended.send(catch_unwind(AssertUnwindSafe(|| {
                 let (lines, output) = &mut *self.state.lock();
-                write(lines, &self.bytes, output, &self.errors);
+                write(lines, &self.bytes, output);
             })));
         });
         if let Err(error) = spawned {
@@ -135,12 +128,7 @@ impl LogWriter {
     }
 }
 
-fn write(
-    lines: &mut mpsc::Receiver<Message>,
-    bytes: &AtomicUsize,
-    output: &mut Output,
-    errors: &Counter,
-) {
+fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut Output) {
     let mut batch = Vec::new();
     while let Some(message) = lines.blocking_recv() {
         let mut waiting = Vec::new();
@@ -159,7 +147,7 @@ fn write(
             };
         }
         if let Err(error) = output.write(&batch) {
-            errors.inc();
+            ERRORS.with([]).inc();
             tracing::error!(%error, "failed to write audit log; events are lost");
         }
         let is_behind = batch.len() >= BATCH_BYTES;

@@ -24,7 +24,7 @@ fn auditor(directory: &Path, rules: &str) -> Auditor {
         max_backups: 1,
         webhook: None,
     };
-    let (auditor, writer) = Auditor::open(&config, AuditCounters::default()).expect("opens");
+    let (auditor, writer) = Auditor::open(&config).expect("opens");
     drop(writer.spawn());
     auditor
 }
@@ -219,9 +219,7 @@ fn a_policy_that_is_not_there_is_an_error() {
         max_backups: 0,
         webhook: None,
     };
-    let error = Auditor::open(&config, AuditCounters::default())
-        .err()
-        .expect("refused");
+    let error = Auditor::open(&config).err().expect("refused");
     assert!(
         error
             .to_string()

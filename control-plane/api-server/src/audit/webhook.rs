@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use webhook_client::{CallError, Webhook};
 
-use super::AuditCounters;
+use super::ERRORS;
 
 const BUFFER_BYTES_LIMIT: usize = 64 << 20;
 /// A batch ends with the event that takes it beyond this.
@@ -49,16 +49,14 @@ pub(crate) struct WebhookBackend {
     config: AuditWebhookConfig,
     buffer: Mutex<Buffer>,
     batch_full: Notify,
-    counters: AuditCounters,
 }
 
 impl WebhookBackend {
-    pub(super) fn new(config: AuditWebhookConfig, counters: AuditCounters) -> Self {
+    pub(super) fn new(config: AuditWebhookConfig) -> Self {
         Self {
             config,
             buffer: Mutex::default(),
             batch_full: Notify::new(),
-            counters,
         }
     }
 
@@ -66,7 +64,7 @@ impl WebhookBackend {
         let event = Bytes::copy_from_slice(line.trim_ascii_end());
         let mut buffer = self.buffer.lock();
         if buffer.events.len() >= self.config.buffer_size || buffer.bytes >= BUFFER_BYTES_LIMIT {
-            self.counters.errors.inc();
+            ERRORS.with([]).inc();
             return;
         }
         buffer.bytes += event.len();
@@ -118,7 +116,7 @@ impl WebhookBackend {
             // Such a batch would never be taken, and would hold up all others.
             let is_rejected = matches!(sent, Err(CallError::Status(400 | 413 | 422)));
             if is_rejected {
-                self.counters.errors.inc_by(count as u64);
+                ERRORS.with([]).add(count as u64);
             }
             if is_rejected || sent.is_ok() {
                 let buffer = &mut *self.buffer.lock();

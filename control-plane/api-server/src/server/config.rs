@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use admission::{Admission, AdmissionMetrics, ObjectInterfaces};
+use admission::{Admission, ObjectInterfaces};
 use api_client::{Backend, ObjectReader};
 use auth::{Authenticator, Authorizer, Impersonation};
 use dialer::Dialer;
@@ -22,7 +22,6 @@ pub struct Inside {
     pub reader: Arc<dyn ObjectReader>,
     pub backend: Arc<dyn Backend>,
     pub interfaces: Arc<dyn ObjectInterfaces>,
-    pub admission_metrics: AdmissionMetrics,
     /// Dials webhooks.
     pub(crate) dialer: Arc<Dialer>,
 }

@@ -124,7 +124,6 @@ impl SecurityParts {
         let context = AdmissionContext {
             webhook_servers: Arc::new(WebhookServers::new(inside.dialer)),
             interfaces: inside.interfaces,
-            metrics: inside.admission_metrics,
             reader,
             authorization: authorization.clone(),
             default_tolerations,

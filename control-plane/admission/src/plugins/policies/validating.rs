@@ -197,8 +197,7 @@ fn act(
     } = failure;
     let (policy, binding) = (invocation.policy, invocation.binding);
     let count = |action| {
-        let metrics = &shared.metrics;
-        metrics.enforced(&policy.name, &binding.name, error_type, action);
+        crate::metrics::enforced(&policy.name, &binding.name, error_type, action);
     };
     if binding.actions.deny {
         count("deny");

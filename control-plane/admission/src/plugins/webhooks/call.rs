@@ -8,7 +8,7 @@ use auth::Authorization;
 use super::configuration::Webhook;
 use super::review::{self, Verdict};
 use crate::interfaces::Attributes;
-use crate::metrics::{AdmissionMetrics, WebhookCall};
+use crate::metrics::{self, WebhookCall};
 use crate::plugins::activation::ActivationSource;
 use crate::plugins::forbid;
 use crate::plugins::versioned_attributes::VersionedAttributes;
@@ -38,12 +38,11 @@ impl Failure {
 pub(super) struct Dispatcher {
     /// `admit` or `validating`, as metrics name it.
     step: &'static str,
-    metrics: AdmissionMetrics,
 }
 
 impl Dispatcher {
-    pub fn new(step: &'static str, metrics: AdmissionMetrics) -> Self {
-        Self { step, metrics }
+    pub fn new(step: &'static str) -> Self {
+        Self { step }
     }
 
     /// Runs a call, counts it, and applies the webhook's `failurePolicy`. None where the write goes on without a response;
@@ -60,7 +59,7 @@ impl Dispatcher {
     ) -> Result<Option<T>, Status> {
         let started = Instant::now();
         let outcome = call.await;
-        let (took, metrics) = (started.elapsed(), &self.metrics);
+        let took = started.elapsed();
         let call = WebhookCall {
             name: &webhook.name,
             step: self.step,
@@ -68,22 +67,22 @@ impl Dispatcher {
         };
         match outcome {
             Ok(value) => {
-                metrics.called(call, took, 200, false);
+                metrics::called(call, took, 200, false);
                 Ok(Some(value))
             }
             Err(Failure::Denied(status)) => {
-                metrics.called(call, took, status.code, true);
-                metrics.rejected(call, "no_error", status.code);
+                metrics::called(call, took, status.code, true);
+                metrics::rejected(call, "no_error", status.code);
                 Err(status)
             }
             Err(Failure::Impossible(status)) => {
-                metrics.called(call, took, 0, true);
-                metrics.rejected(call, "apiserver_internal_error", 0);
+                metrics::called(call, took, 0, true);
+                metrics::rejected(call, "apiserver_internal_error", 0);
                 Err(status)
             }
             Err(Failure::Webhook { code, reason }) => {
                 let rejected = !webhook.ignores_failures;
-                metrics.called(call, took, code, rejected);
+                metrics::called(call, took, code, rejected);
                 let name = go_quote(&webhook.name);
                 let Attributes {
                     resource,
@@ -101,11 +100,11 @@ impl Dispatcher {
                     "failed calling admission webhook"
                 );
                 if rejected {
-                    metrics.rejected(call, "calling_webhook_error", code);
+                    metrics::rejected(call, "calling_webhook_error", code);
                     let why = format!("failed calling webhook {name}: {reason}");
                     return Err(Status::internal_error(why));
                 }
-                metrics.failed_open(call);
+                metrics::failed_open(call);
                 let recorder = &write.recorder;
                 recorder.annotate(AuditLevel::Metadata, &failed_open(), || {
                     webhook.name.clone()

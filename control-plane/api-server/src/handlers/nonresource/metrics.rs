@@ -23,7 +23,6 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
             build_info(core, &mut page);
             features::write(&mut page);
             if component == Component::ApiServer {
-                core.metrics.write(&mut page);
                 objects(core, &mut page);
                 flow_control(core, &mut page);
             }
