@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_machinery::EmptyField;
+use api_machinery::{EmptyField, ObjectExt};
 use parking_lot::Mutex;
+use serde_json::Value;
 
 /// Warnings that one request collects; fewer are shown.
 const WARNINGS_LIMIT: usize = 1000;
@@ -37,11 +38,15 @@ struct Recorded {
     annotations: BTreeMap<String, String>,
     audited: AuditLevel,
     empty: Vec<EmptyField>,
+    identity: [String; 3],
     has_written: bool,
     waited: Duration,
 }
 
 impl RequestRecorder {
+    /// The fields of metadata by which the audit log refers to an object.
+    pub const IDENTITY: [&str; 3] = ["name", "uid", "resourceVersion"];
+
     /// Remembers the empty lists and maps of the body, which its object is without.
     pub fn stated_empty(&self, fields: Vec<EmptyField>) {
         self.0.lock().empty = fields;
@@ -49,6 +54,20 @@ impl RequestRecorder {
 
     pub fn empty_fields(&self) -> Vec<EmptyField> {
         self.0.lock().empty.clone()
+    }
+
+    /// Remembers for the audit log which object the decoded body names.
+    pub fn decoded(&self, object: &Value) {
+        let recorded = &mut *self.0.lock();
+        if recorded.audited > AuditLevel::Nothing {
+            recorded.identity =
+                Self::IDENTITY.map(|field| object.text(&["metadata", field]).to_owned());
+        }
+    }
+
+    /// The values of [`Self::IDENTITY`] in the decoded body; empty where there are none.
+    pub fn identity(&self) -> [String; 3] {
+        self.0.lock().identity.clone()
     }
 
     /// Remembers that the request has changed the store.

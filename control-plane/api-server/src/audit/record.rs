@@ -145,7 +145,6 @@ impl Record {
 
     /// Takes from a request's body what the policy wants. `parse` turns it into JSON.
     pub fn set_request_body(&mut self, body: &Bytes, parse: impl FnOnce(&Bytes) -> Option<Value>) {
-        self.complete_reference(body);
         if self.audit_config.level >= Level::Request && !body.is_empty() {
             self.request = parse(body).map(|object| self.without_managed_fields(object));
         }
@@ -193,7 +192,16 @@ impl Record {
                 }
                 if let ResponseBody::Bytes(body) = &response.body {
                     let body = as_json(body, whole);
-                    self.complete_reference(&body);
+                    // A new object is what was stored, whatever the client sent. An update names the version that it replaces.
+                    if self.verb != "create" {
+                        self.complete_reference(self.recorder.identity());
+                    }
+                    let stored = |field| {
+                        scan::metadata_text(&body, field)
+                            .unwrap_or_default()
+                            .into_owned()
+                    };
+                    self.complete_reference(RequestRecorder::IDENTITY.map(stored));
                     if whole {
                         let object = parse_stored(&body);
                         self.response = object.map(|object| self.without_managed_fields(object));
@@ -213,23 +221,21 @@ impl Record {
         }
     }
 
-    /// What the URL does not say (the name of a new object, its uid), from the object in a body.
-    fn complete_reference(&mut self, body: &[u8]) {
+    /// What the URL does not say (the name of a new object, its uid), unless it is known already.
+    fn complete_reference(&mut self, [name, uid, version]: [String; 3]) {
         let Some(object) = &mut self.object else {
             return;
         };
-        let fill = |field: &mut String, name: &str| {
-            if field.is_empty()
-                && let Some(text) = scan::metadata_text(body, name)
-            {
-                *field = text.into_owned();
+        let fill = |field: &mut String, text| {
+            if field.is_empty() {
+                *field = text;
             }
         };
-        fill(&mut object.name, "name");
+        fill(&mut object.name, name);
         // A list's version is that of no object.
         if !object.name.is_empty() {
-            fill(&mut object.uid, "uid");
-            fill(&mut object.resource_version, "resourceVersion");
+            fill(&mut object.uid, uid);
+            fill(&mut object.resource_version, version);
         }
     }
 
@@ -282,6 +288,7 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
+        self.complete_reference(self.recorder.identity());
         if std::thread::panicking() {
             self.status = Some(json!({
                 "metadata": {}, "status": "Failure", "message": "APIServer panic'd",

@@ -109,6 +109,7 @@ pub(crate) fn object(
         kind: &resource.kind.kind,
     };
     let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
+    cx.recorder.decoded(&value);
     let given = value.kind().to_owned();
     let kind = match resource.kind.is_custom() && !given.is_empty() {
         // It is checked with the rest of the object.
