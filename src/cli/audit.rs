@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use api_server::{AuditConfig, AuditWebhookConfig};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -31,6 +31,9 @@ pub struct AuditArgs {
     /// Number of rotated audit logs to keep; 0 keeps all.
     #[arg(long, value_name = "NUMBER", default_value_t = 5)]
     pub audit_log_maxbackup: usize,
+    /// Compress rotated audit logs with gzip.
+    #[arg(long, value_name = "BOOL", value_parser = super::boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    audit_log_compress: Option<bool>,
     /// Kubeconfig of a webhook that also gets the audit events, in batches.
     #[arg(long, value_name = "FILE")]
     audit_webhook_config_file: Option<PathBuf>,
@@ -59,6 +62,17 @@ impl AuditArgs {
             "--audit-webhook-config-file",
             self.audit_webhook_config_file.as_deref(),
         )?;
+        // The start creates the data directory, and no other.
+        let folder = path
+            .parent()
+            .filter(|folder| *folder != Path::new("") && !server.starts_with(folder));
+        if let Some(folder) = folder {
+            ensure!(
+                folder.is_dir(),
+                "--audit-log-path: create the directory {}",
+                folder.display()
+            );
+        }
         let is_on = webhook.is_some() || !path.as_os_str().is_empty();
         Ok(is_on.then(|| AuditConfig {
             policy_file: self.audit_policy_file.clone(),
@@ -66,6 +80,7 @@ impl AuditArgs {
             max_size_megabytes: self.audit_log_maxsize,
             max_age_days: self.audit_log_maxage,
             max_backups: self.audit_log_maxbackup,
+            compress: self.audit_log_compress == Some(true),
             webhook: webhook.map(|webhook| AuditWebhookConfig {
                 webhook,
                 buffer_size: self.audit_webhook_batch_buffer_size.get(),

@@ -73,6 +73,8 @@ impl Fingerprints {
 pub struct Security {
     pub options: SecurityOptions,
     pub audit: Option<AuditConfig>,
+    /// About what the files say without effect.
+    pub warnings: Vec<String>,
     at_start: Fingerprints,
 }
 
@@ -103,6 +105,9 @@ impl Security {
             .map(config_files::read)
             .transpose()
             .context("--audit-policy-file")?;
+        let ignored = audit.as_ref().map(AuditConfig::check_policy).transpose()?;
+        let warning = |field| format!("--audit-policy-file: the unknown field {field} is ignored");
+        let warnings = ignored.into_iter().flatten().map(warning).collect();
         at_start.add("--audit-policy-file", policy.as_deref().map(fingerprint));
         at_start.add(
             "--audit-webhook-*",
@@ -121,6 +126,7 @@ impl Security {
         Ok(Self {
             options,
             audit,
+            warnings,
             at_start,
         })
     }

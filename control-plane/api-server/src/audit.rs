@@ -41,8 +41,26 @@ pub struct AuditConfig {
     pub max_age_days: u64,
     /// Old files that are kept; 0 all.
     pub max_backups: usize,
+    /// Whether old files are compressed with gzip.
+    pub compress: bool,
     /// Where the events go besides.
     pub webhook: Option<AuditWebhookConfig>,
+}
+
+impl AuditConfig {
+    /// Reads the policy as a start does, and returns the fields of it that are ignored.
+    ///
+    /// # Errors
+    /// When the policy cannot be used.
+    pub fn check_policy(&self) -> Result<Vec<String>, AuditError> {
+        Ok(self.policy()?.unknown_fields())
+    }
+
+    fn policy(&self) -> Result<Policy, AuditError> {
+        self.policy_file
+            .as_deref()
+            .map_or_else(|| Ok(Policy::standard()), Policy::load)
+    }
 }
 
 /// Why there can be no audit log.
@@ -93,10 +111,7 @@ impl Auditor {
     /// # Errors
     /// When the policy or the log's file cannot be used.
     pub fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
-        let policy = match &config.policy_file {
-            Some(path) => Policy::load(path)?,
-            None => Policy::standard(),
-        };
+        let policy = config.policy()?;
         let (log, writer) = Log::open(config)?;
         let shared = Shared {
             policy,

@@ -33,6 +33,8 @@ pub enum ConfigError {
     },
     #[error("this is not YAML: {0}")]
     Syntax(String),
+    #[error("expected one YAML document, found {0}: remove the others")]
+    Documents(usize),
     #[error("{field}: {reason}")]
     Field { field: String, reason: String },
     #[error("{}: {cause}", path.display())]
@@ -94,12 +96,21 @@ pub fn beside(file: &Path, named: &Path) -> PathBuf {
 
 /// YAML or JSON. As in Go, a field without a value is absent.
 pub fn parse(text: &str) -> Result<Value, ConfigError> {
-    let mut document = serde_saphyr::from_str(text).map_err(|error| {
+    let mut document = single_document(text)?;
+    drop_nulls(&mut document);
+    Ok(document)
+}
+
+/// The one document of a file. Empty ones do not count, such as that after a final `---`.
+pub fn single_document<T: DeserializeOwned + Default>(text: &str) -> Result<T, ConfigError> {
+    let mut documents = serde_saphyr::from_multiple(text).map_err(|error| {
         // The other lines quote the file, which may hold credentials.
         ConfigError::Syntax(error.to_string().lines().take(1).collect())
     })?;
-    drop_nulls(&mut document);
-    Ok(document)
+    match documents.len() {
+        0 | 1 => Ok(documents.pop().unwrap_or_default()),
+        count => Err(ConfigError::Documents(count)),
+    }
 }
 
 fn drop_nulls(value: &mut Value) {

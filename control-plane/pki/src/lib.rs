@@ -10,6 +10,7 @@ mod authority;
 pub mod claims;
 mod client_trust;
 pub mod files;
+mod key_file;
 mod kubeconfig;
 mod profile;
 mod rotation;
@@ -39,6 +40,7 @@ use store_pki::StorePki;
 
 pub use client_trust::{ClientCertificate, ClientTrust, PeerCertificate};
 pub use files::KubeconfigFile;
+pub use key_file::keys_in_pem;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{
     CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates,

@@ -42,7 +42,7 @@ impl std::fmt::Debug for Configuration {
 pub enum ConfigurationError {
     /// The text is not YAML of the right shape.
     #[error(transparent)]
-    Syntax(#[from] Box<serde_saphyr::Error>),
+    Syntax(#[from] config_files::ConfigError),
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Invalid(Vec<FieldError>),
 }
@@ -50,7 +50,7 @@ pub enum ConfigurationError {
 impl Configuration {
     /// Reads the text of a file.
     pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
-        let document: Document = serde_saphyr::from_str(text).map_err(Box::new)?;
+        let document: Document = config_files::single_document(text)?;
         let mut errors = Vec::new();
         let configuration = read(document, &mut errors);
         match errors.is_empty() {

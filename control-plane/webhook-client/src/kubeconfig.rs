@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 #[derive(Default, Deserialize)]
@@ -27,6 +27,11 @@ struct Cluster {
     certificate_authority_data: String,
     insecure_skip_tls_verify: bool,
     proxy_url: Option<String>,
+    /// Compression is never asked for.
+    #[serde(rename = "disable-compression")]
+    _disable_compression: bool,
+    #[serde(rename = "extensions")]
+    _extensions: IgnoredAny,
 }
 
 #[derive(Default, Deserialize)]
@@ -41,6 +46,8 @@ struct User {
     token_file: Option<PathBuf>,
     username: String,
     password: Option<String>,
+    #[serde(rename = "extensions")]
+    _extensions: IgnoredAny,
 }
 
 pub(crate) struct Connection {

@@ -28,7 +28,7 @@ pub struct ServiceAccountArgs {
     /// Private key (RSA or P-256) that signs new tokens [default: the cluster's own, which stays valid].
     #[arg(long, value_name = "FILE")]
     service_account_signing_key_file: Option<PathBuf>,
-    /// Public or private keys whose tokens are accepted too. May be repeated.
+    /// Public keys, private keys or certificates whose tokens are accepted too. May be repeated.
     #[arg(long, value_name = "FILE")]
     service_account_key_file: Vec<PathBuf>,
     /// Longest lifetime that a TokenRequest gets; at least 1h.
@@ -57,7 +57,8 @@ impl ServiceAccountArgs {
             "--service-account-max-token-expiration must be at least 1h"
         );
         let flag = "--service-account-signing-key-file";
-        let signing_key = keys(self.service_account_signing_key_file.as_slice()).context(flag)?;
+        let signing_key =
+            keys(self.service_account_signing_key_file.as_slice(), 1).context(flag)?;
         if let Some(key) = &signing_key {
             key.sign(&()).context(flag)?;
         }
@@ -66,7 +67,7 @@ impl ServiceAccountArgs {
             audiences: self.api_audiences.clone(),
             jwks_uri: self.service_account_jwks_uri.clone(),
             signing_key,
-            verifying_keys: keys(&self.service_account_key_file)
+            verifying_keys: keys(&self.service_account_key_file, usize::MAX)
                 .context("--service-account-key-file")?,
             max_expiration,
             strict_expiration: self.service_account_extend_token_expiration == Some(false),
@@ -74,20 +75,16 @@ impl ServiceAccountArgs {
     }
 }
 
-/// All keys of the files; none without a file.
-fn keys(files: &[PathBuf]) -> Result<Option<TokenKeys>> {
-    const BEGIN: &str = "-----BEGIN ";
+/// The first keys of each file; none without a file.
+fn keys(files: &[PathBuf], most: usize) -> Result<Option<TokenKeys>> {
     let mut pems = Vec::new();
     for file in files {
         let (text, before) = (config_files::read(file)?, pems.len());
-        let blocks = text
-            .split(BEGIN)
-            .filter(|block| block.contains(" KEY-----"));
-        pems.extend(blocks.map(|block| format!("{BEGIN}{block}")));
+        pems.extend(pki::keys_in_pem(&text).into_iter().take(most));
         ensure!(pems.len() > before, "{} has no key in PEM", file.display());
     }
     let keys = (!pems.is_empty())
         .then(|| TokenKeys::from_pems(&pems))
         .transpose();
-    keys.context("expected RSA or P-256 keys as `openssl pkey` writes them")
+    keys.context("expected RSA or P-256 keys, or certificates of such keys")
 }

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -233,8 +235,14 @@ impl LogFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         let path = &self.config.path;
-        fs::rename(path, backup_name(path, Timestamp::now()))?;
+        let backup = backup_name(path, Timestamp::now());
+        fs::rename(path, &backup)?;
         (self.file, self.size) = open(path)?;
+        if self.config.compress
+            && let Err(error) = compress(&backup)
+        {
+            tracing::warn!(%error, "failed to compress a rotated audit log");
+        }
         self.forget_old()
     }
 
@@ -258,6 +266,17 @@ impl LogFile {
         }
         Ok(())
     }
+}
+
+/// Replaces a file by `FILE.gz`. The file stays until its copy is on disk.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut packed = path.to_owned();
+    packed.as_mut_os_string().push(".gz");
+    let mut encoder = GzEncoder::new(open(&packed)?.0, Compression::fast());
+    let copied =
+        io::copy(&mut File::open(path)?, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
+    fs::remove_file(if copied.is_ok() { path } else { &packed })?;
+    copied
 }
 
 fn parts(path: &Path) -> (String, String) {
@@ -287,7 +306,7 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let middle = name
             .strip_prefix(&stem)
-            .and_then(|n| n.strip_suffix(&extension));
+            .and_then(|n| n.trim_end_matches(".gz").strip_suffix(&extension));
         middle.is_some_and(|time| time.starts_with(|c: char| c.is_ascii_digit()))
     };
     let paths = fs::read_dir(directory)?.map(|entry| entry.map(|e| e.path()));
@@ -308,6 +327,7 @@ mod tests {
             max_size_megabytes: 1,
             max_age_days: 0,
             max_backups: 2,
+            compress: false,
             webhook: None,
         };
         for day in 1..=3 {
@@ -345,5 +365,18 @@ mod tests {
             backup_name(Path::new("/a/audit.log"), time),
             Path::new("/a/audit-2026-01-02T03-04-05.678.log")
         );
+    }
+
+    #[test]
+    fn a_compressed_file_is_whole_and_counts_as_a_backup() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        let backup = backup_name(&path, Timestamp::now());
+        fs::write(&backup, "line").expect("written");
+        compress(&backup).expect("compressed");
+        let packed = backup.with_extension("log.gz");
+        let text = flate2::read::GzDecoder::new(File::open(&packed).expect("there"));
+        assert_eq!(io::read_to_string(text).expect("gzip"), "line");
+        assert_eq!(backups(&path).expect("listed"), [packed]);
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/audit/policy`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use api_machinery::dns_subdomain_errors;
 use auth::{RequestInfo, UserInfo};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::AuditError;
 
@@ -61,7 +63,7 @@ pub(super) struct RequestAuditConfig {
     pub(super) omit_managed_fields: bool,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Default, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Policy {
     #[serde(default)]
@@ -74,10 +76,12 @@ pub(super) struct Policy {
     omit_stages: Vec<Stage>,
     #[serde(default)]
     omit_managed_fields: bool,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 struct Rule {
     level: Level,
     #[serde(default)]
@@ -95,10 +99,12 @@ struct Rule {
     #[serde(default)]
     omit_stages: Vec<Stage>,
     omit_managed_fields: Option<bool>,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 struct GroupResources {
     #[serde(default)]
     group: String,
@@ -106,13 +112,15 @@ struct GroupResources {
     resources: Vec<String>,
     #[serde(default)]
     resource_names: Vec<String>,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, IgnoredAny>,
 }
 
 /// Why an audit policy is invalid, in upstream's words.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
     #[error("failed decoding: {0}")]
-    Decode(#[source] Box<serde_saphyr::Error>),
+    Decode(#[source] config_files::ConfigError),
     #[error("unknown group version field {api_version}, Kind={kind} in policy")]
     Kind { api_version: String, kind: String },
     #[error("rules[{index}].{field}: Invalid value: {detail}")]
@@ -143,8 +151,7 @@ impl Policy {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, PolicyError> {
-        let policy: Self =
-            serde_saphyr::from_str(text).map_err(|e| PolicyError::Decode(Box::new(e)))?;
+        let policy: Self = config_files::single_document(text).map_err(PolicyError::Decode)?;
         if policy.api_version != API_VERSION || policy.kind != "Policy" {
             return Err(PolicyError::Kind {
                 api_version: policy.api_version,
@@ -162,6 +169,28 @@ impl Policy {
             return Err(PolicyError::NoRules);
         }
         Ok(policy)
+    }
+
+    /// The paths of fields that mean nothing. As upstream, they are no error.
+    pub(super) fn unknown_fields(&self) -> Vec<String> {
+        let mut paths = Vec::from_iter(
+            self.unknown
+                .keys()
+                .filter(|key| *key != "metadata")
+                .cloned(),
+        );
+        for (i, rule) in self.rules.iter().enumerate() {
+            paths.extend(rule.unknown.keys().map(|key| format!("rules[{i}].{key}")));
+            for (j, group) in rule.resources.iter().enumerate() {
+                paths.extend(
+                    group
+                        .unknown
+                        .keys()
+                        .map(|key| format!("rules[{i}].resources[{j}].{key}")),
+                );
+            }
+        }
+        paths
     }
 
     /// What is to be recorded of a request; none if nothing is.
@@ -196,7 +225,7 @@ impl Rule {
                     format!("{url:?}: non-resource URL rules must begin with a '/' character");
                 return Err(("nonResourceURLs", why));
             }
-            if url[..url.len() - 1].contains('*') {
+            if url.strip_suffix('*').unwrap_or(url).contains('*') {
                 let why = format!(
                     "{url:?}: non-resource URL wildcards '*' must be the final character of the rule"
                 );
@@ -207,6 +236,7 @@ impl Rule {
             group,
             resources,
             resource_names,
+            ..
         } in &self.resources
         {
             let errors = match group.as_str() {

@@ -22,6 +22,7 @@ fn auditor(directory: &Path, rules: &str) -> Auditor {
         max_size_megabytes: 10,
         max_age_days: 0,
         max_backups: 1,
+        compress: false,
         webhook: None,
     };
     let (auditor, writer) = Auditor::open(&config).expect("opens");
@@ -217,6 +218,7 @@ fn a_policy_that_is_not_there_is_an_error() {
         max_size_megabytes: 1,
         max_age_days: 0,
         max_backups: 0,
+        compress: false,
         webhook: None,
     };
     let error = Auditor::open(&config).err().expect("refused");

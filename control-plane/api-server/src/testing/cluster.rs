@@ -51,6 +51,7 @@ fn audit(directory: &Path) -> AuditConfig {
         max_size_megabytes: 10,
         max_age_days: 0,
         max_backups: 0,
+        compress: false,
         webhook: None,
     }
 }

@@ -27,12 +27,18 @@ impl TokenFile {
             let record = reader.records().flatten().next().unwrap_or_default();
             let [token, name, uid, groups] =
                 [0, 1, 2, 3].map(|at| record.get(at).unwrap_or_default());
-            let is_whole = matches!(record.len(), 3 | 4) && !token.is_empty() && !name.is_empty();
+            let is_whole = record.len() >= 3 && !token.is_empty() && !name.is_empty();
             require(
                 is_whole,
                 &place,
                 "expected token,user,uid or token,user,uid,\"group1,group2\"",
             )?;
+            if record.len() > 4 {
+                tracing::warn!(
+                    line = number,
+                    "--token-auth-file: further columns are ignored; put several groups in quotes"
+                );
+            }
             let groups = groups
                 .split(',')
                 .map(str::trim)

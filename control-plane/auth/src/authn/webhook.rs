@@ -27,7 +27,7 @@ struct User {
     username: Option<String>,
     uid: Option<String>,
     groups: Option<Vec<String>>,
-    extra: Option<BTreeMap<String, Vec<String>>>,
+    extra: Option<BTreeMap<String, Option<Vec<String>>>>,
 }
 
 pub struct TokenWebhook {
@@ -72,7 +72,12 @@ impl TokenWebhook {
                 name: user.username.unwrap_or_default(),
                 uid: user.uid.unwrap_or_default(),
                 groups: user.groups.unwrap_or_default(),
-                extra: user.extra.unwrap_or_default(),
+                extra: user
+                    .extra
+                    .into_iter()
+                    .flatten()
+                    .map(|(key, values)| (key, values.unwrap_or_default()))
+                    .collect(),
             });
         match user.filter(|user| !user.name.is_empty()) {
             Some(user) => Ok((user, status.audiences.unwrap_or_default())),

@@ -1,0 +1,61 @@
+//! The keys in a PEM file, as kube-apiserver finds them for service-account tokens.
+//!
+//! Upstream: `staging/src/k8s.io/client-go/util/keyutil/key.go`.
+
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use x509_parser::pem::Pem;
+
+/// Each key of the file, in a PEM form that [`TokenKeys`](crate::TokenKeys) reads. The public keys of certificates come last.
+/// Other blocks are skipped.
+pub fn keys_in_pem(text: &str) -> Vec<String> {
+    let lines = Vec::from_iter(text.lines().map(str::trim)).join("\n");
+    let blocks = Vec::from_iter(Pem::iter_from_buffer(lines.as_bytes()).flatten());
+    let keys = blocks.iter().filter(|block| block.label.ends_with(" KEY"));
+    let keys =
+        keys.map(|key| sec1_as_pkcs8(key).unwrap_or_else(|| encode(&key.label, &key.contents)));
+    let certificates = blocks.iter().filter_map(|block| block.parse_x509().ok());
+    keys.chain(certificates.map(|certificate| encode("PUBLIC KEY", certificate.public_key().raw)))
+        .collect()
+}
+
+/// For the keys that `openssl ecparam -genkey` and Go write.
+fn sec1_as_pkcs8(key: &Pem) -> Option<String> {
+    let pair =
+        EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
+    Some(encode("PRIVATE KEY", pair.to_pkcs8v1().ok()?.as_ref()))
+}
+
+fn encode(label: &str, der: &[u8]) -> String {
+    format!(
+        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+        STANDARD.encode(der)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::encoding::AsDer;
+
+    use super::*;
+    use crate::TokenKeys;
+
+    #[test]
+    fn each_form_of_a_key_verifies_its_tokens() {
+        let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
+        let key = made.signing_key;
+        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.serialized_der())
+            .expect("a key");
+        let sec1 = encode(
+            "EC PRIVATE KEY",
+            pair.private_key().as_der().expect("SEC1").as_ref(),
+        );
+        let read = |text: &str| TokenKeys::from_pems(&keys_in_pem(text)).expect(text);
+        let signer = read(&[made.cert.pem(), encode("EC PARAMETERS", b"x"), sec1].concat());
+        let token = signer.sign(&serde_json::json!({})).expect("a token");
+        for form in [made.cert.pem(), key.public_key_pem(), key.serialize_pem()] {
+            assert!(read(&form).has_signed(&token), "{form}");
+        }
+    }
+}
