@@ -389,6 +389,10 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
             if new.list(&["spec", "taints"]) != old.list(&["spec", "taints"]) {
                 return Err(format!("node {quoted} is not allowed to modify taints"));
             }
+            let ranges = old.list(&["spec", "podCIDRs"]);
+            if !ranges.is_empty() && new.list(&["spec", "podCIDRs"]) != ranges {
+                return Err(format!("node {quoted} is not allowed to modify podCIDRs"));
+            }
             if new.list(&["metadata", "ownerReferences"])
                 != old.list(&["metadata", "ownerReferences"])
             {
