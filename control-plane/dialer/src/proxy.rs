@@ -1,5 +1,5 @@
-//! `HTTPS_PROXY` and `NO_PROXY` for webhooks at URLs, as Go's `http.ProxyFromEnvironment` reads them. Services are never reached
-//! through a proxy.
+//! The proxy variables, as Go's `http.ProxyFromEnvironment` reads them: the one rule for webhooks, OIDC issuers and object
+//! storage. Services are never reached through a proxy.
 
 use std::net::IpAddr;
 
@@ -12,9 +12,10 @@ use hyper_util::rt::TokioIo;
 
 use super::{Location, Stream};
 
-/// The two variables.
+/// The three variables.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySettings {
+    pub http_proxy: String,
     pub https_proxy: String,
     pub no_proxy: String,
 }
@@ -28,6 +29,7 @@ impl ProxySettings {
             values.find(|value| !value.is_empty()).unwrap_or_default()
         };
         Self {
+            http_proxy: first(["HTTP_PROXY", "http_proxy"]),
             https_proxy: first(["HTTPS_PROXY", "https_proxy"]),
             no_proxy: first(["NO_PROXY", "no_proxy"]),
         }
@@ -35,26 +37,42 @@ impl ProxySettings {
 
     /// The proxy that leads to a server, if any.
     pub fn proxy_for(&self, location: &Location) -> Option<Intercept> {
-        let Location::Host(_, port) = location else {
+        let Location::Host(..) = location else {
             return None;
         };
-        let host = location.server_name().to_ascii_lowercase();
+        let url = format!("https://{}", location.authority());
+        let matcher = Matcher::builder().all(self.proxy_url(&url)?).build();
+        matcher.intercept(&url.parse().ok()?)
+    }
+
+    /// The value of the variable that applies to a URL. None where the connection is direct.
+    pub fn proxy_url(&self, url: &str) -> Option<&str> {
+        let url: Uri = url.to_ascii_lowercase().parse().ok()?;
+        let (proxy, port) = match url.scheme_str()? {
+            "https" => (&self.https_proxy, 443),
+            _ => (&self.http_proxy, 80),
+        };
+        let port = url.port_u16().unwrap_or(port);
+        let host = url.host()?.trim_matches(['[', ']']);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return None;
         }
         let entries = self
             .no_proxy
             .split(',')
-            .filter_map(|entry| for_port(entry.trim(), *port));
+            .filter_map(|entry| for_port(entry.trim(), port));
+        // A leading dot means subdomains only.
+        let entries = entries.filter(|entry| {
+            entry
+                .strip_prefix('.')
+                .is_none_or(|domain| !domain.eq_ignore_ascii_case(host))
+        });
         let no_proxy = entries.collect::<Vec<_>>().join(",").to_ascii_lowercase();
         if no_proxy.split(',').any(|entry| entry == "*") {
             return None;
         }
-        let matcher = Matcher::builder()
-            .https(self.https_proxy.clone())
-            .no(no_proxy);
-        let url = format!("https://{}", location.authority()).to_ascii_lowercase();
-        matcher.build().intercept(&url.parse::<Uri>().ok()?)
+        let matcher = Matcher::builder().all(proxy).no(no_proxy).build();
+        matcher.intercept(&url).map(|_| proxy.as_str())
     }
 }
 
@@ -132,6 +150,7 @@ mod tests {
             ("*", "192.0.2.7", false),
             ("other.example, Example", "hook.example", false),
             ("*.example", "hook.example", false),
+            ("*.hook.example", "hook.example", true),
             ("ook.example", "hook.example", true),
             ("hook.example:443", "hook.example", false),
             ("hook.example:8443", "hook.example", true),
@@ -142,9 +161,15 @@ mod tests {
             let settings = ProxySettings {
                 https_proxy: "proxy.example:3128".into(),
                 no_proxy: no_proxy.into(),
+                ..ProxySettings::default()
             };
             let proxy = settings.proxy_for(&Location::Host(host.into(), 443));
             assert_eq!(proxy.is_some(), is_proxied, "{host} with {no_proxy}");
+            assert_eq!(
+                settings.proxy_url(&format!("https://{host}/a")).is_some(),
+                is_proxied
+            );
+            assert_eq!(settings.proxy_url(&format!("http://{host}/a")), None);
         }
     }
 }

@@ -1,11 +1,10 @@
 //! HTTP requests with a limit on the size of their responses. The proxy variables apply, except to loopback addresses.
 
 use std::error::Error;
-use std::net::IpAddr;
 use std::time::Duration;
 
-use dialer::{Trust, client_tls};
-use reqwest::{Client, ClientBuilder, RequestBuilder, Url};
+use dialer::{ProxySettings, Trust, client_tls};
+use reqwest::{Client, ClientBuilder, Proxy, RequestBuilder};
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 
@@ -50,19 +49,15 @@ impl From<serde_json::Error> for CallError {
     }
 }
 
-pub(crate) fn builder(server: &Url, tls: ClientConfig) -> ClientBuilder {
-    let builder = Client::builder()
+pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder {
+    let variables = ProxySettings::from_environment();
+    let by_variables =
+        Proxy::custom(move |url| variables.proxy_url(url.as_str()).map(str::to_owned));
+    Client::builder()
         .tls_backend_preconfigured(tls)
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
-        .user_agent("kube-apiserver");
-    let host = server
-        .host_str()
-        .unwrap_or_default()
-        .trim_matches(['[', ']']);
-    match host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
-        true => builder.no_proxy(),
-        false => builder,
-    }
+        .user_agent("kube-apiserver")
+        .proxy(proxy.unwrap_or(by_variables))
 }
 
 /// The body of a successful response.
@@ -86,11 +81,11 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Vec<u8>, CallError> 
 pub struct HttpsClient(Client);
 
 impl HttpsClient {
-    /// For `server` and the URLs that it refers to. An empty bundle means the system's CAs.
-    pub fn new(server: &Url, ca_bundle: &str) -> Result<Self, CallError> {
+    /// An empty bundle means the system's CAs.
+    pub fn new(ca_bundle: &str) -> Result<Self, CallError> {
         let tls = client_tls(Trust::Bundle(ca_bundle.as_bytes()), None);
         let tls = tls.map_err(|error| CallError::Connect(error.to_string()))?;
-        Ok(Self(builder(server, tls).https_only(true).build()?))
+        Ok(Self(builder(tls, None).https_only(true).build()?))
     }
 
     pub async fn get(&self, url: &str, token: Option<&str>) -> Result<Vec<u8>, CallError> {

@@ -93,13 +93,10 @@ impl Connection {
         };
         let tls = client_tls(trust, user.identity(file)?)
             .map_err(|error| ConfigError::field(field, error))?;
-        let mut client = crate::client::builder(&server, tls).redirect(Policy::none());
-        if let Some(url) = &cluster.proxy_url {
-            client = client.proxy(
-                Proxy::all(url).map_err(|error| ConfigError::field("cluster.proxy-url", error))?,
-            );
-        }
-        let client = client
+        let proxy = cluster.proxy_url.map(Proxy::all).transpose();
+        let proxy = proxy.map_err(|error| ConfigError::field("cluster.proxy-url", error))?;
+        let client = crate::client::builder(tls, proxy)
+            .redirect(Policy::none())
             .build()
             .map_err(|error| ConfigError::field("cluster", error))?;
         Ok(Self {

@@ -139,6 +139,7 @@ async fn a_url_is_reached_through_the_proxy() {
     let server = HookServer::start(|_| allowed()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let servers = behind(ProxySettings {
+        http_proxy: String::new(),
         https_proxy: format!(
             "http://me:secret@{}",
             listener.local_addr().expect("address")

@@ -77,7 +77,7 @@ impl IssuerKeys {
             "" => https_url("url", &format!("{base}/.well-known/openid-configuration"))?,
             url => https_url("discoveryURL", url)?,
         };
-        let client = HttpsClient::new(&discovery, &source.ca_bundle);
+        let client = HttpsClient::new(&source.ca_bundle);
         Ok(Self {
             client: client.map_err(|error| ConfigError::field("certificateAuthority", error))?,
             source,
