@@ -229,3 +229,33 @@ fn a_policy_that_is_not_there_is_an_error() {
         "{error}"
     );
 }
+
+#[tokio::test]
+async fn a_create_names_the_stored_object_or_else_the_decoded_one() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let auditor = auditor(
+        directory.path(),
+        "[{level: Metadata, omitStages: [RequestReceived], stray: 1}]\n---",
+    );
+    assert_eq!(auditor.0.policy.unknown_fields(), ["rules[0].stray"]);
+    for mut outcome in [
+        Ok(Response::json(StatusCode::CREATED, CREATED)),
+        Err(api_machinery::Status::bad_request("no")),
+    ] {
+        let mut record =
+            begin(&auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
+        let recorder = Arc::new(admission::RequestRecorder::default());
+        record.track(recorder.clone());
+        record.set_request_body(
+            &Bytes::from(r#"{"metadata":{"name":"first","name":"second"}}"#),
+            |_| None,
+        );
+        recorder.decoded(&serde_json::json!({"metadata": {"name": "second"}}));
+        record.conclude(&mut outcome, false);
+    }
+    let lines = lines(&auditor, directory.path()).await;
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|line| &line["objectRef"]["name"])),
+        ["m", "second"]
+    );
+}

@@ -128,7 +128,7 @@ pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> 
         };
         let source =
             ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
-        evaluate(shared, &invocation, &source, write, &mut findings);
+        evaluate(&invocation, &source, write, &mut findings);
     }
     for (key, values) in findings.annotations {
         let recorder = &write.recorder;
@@ -156,7 +156,6 @@ fn denied(write: &Attributes, message: String, reason: &str) -> Status {
 
 /// Evaluates a policy for one of its bindings and one object of parameters.
 fn evaluate(
-    shared: &Shared,
     invocation: &Invocation<'_>,
     source: &ActivationSource<'_>,
     write: &Attributes,
@@ -174,7 +173,7 @@ fn evaluate(
         false => vec![Failure::of_evaluation(why)],
     });
     for failure in failures {
-        act(shared, invocation, &failure, write, findings);
+        act(invocation, &failure, write, findings);
     }
     if is_evaluated {
         annotate(invocation, source, findings);
@@ -183,7 +182,6 @@ fn evaluate(
 
 /// Does what the binding says about a failure.
 fn act(
-    shared: &Shared,
     invocation: &Invocation<'_>,
     failure: &Failure,
     write: &Attributes,

@@ -32,6 +32,13 @@ async fn a_node_changes_only_itself() {
         "nodes \"n\" is forbidden: node \"n\" is not allowed to set the following labels: node-restriction.kubernetes.io/x",
     )
     .await;
+    let [one, two] = [json!(["10.42.0.0/24"]), json!(["10.42.0.0/24", "::/1"])].map(|ranges| {
+        let mut node = made.clone();
+        node["spec"]["podCIDRs"] = ranges;
+        node
+    });
+    let refused = cluster.write("nodes", two, Some(one)).await;
+    assert!(refused.is_err_and(|why| why.ends_with("modify podCIDRs")));
     let mut tainted = made.clone();
     tainted["spec"]["taints"] = json!([]);
     let refused = cluster
