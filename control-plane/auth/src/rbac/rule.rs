@@ -9,6 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::authz::AccessQuery;
 
+/// The bytes of all combinations of a role's verbs, groups, resources and names: about 100,000 of them.
+const ATOM_BYTES_LIMIT: usize = 24 << 20;
+/// What a combination takes besides its words.
+const BYTES_PER_ATOM: usize = 200;
+/// Combinations times words of the rules that they are compared with.
+const COMPARISONS_LIMIT: usize = 500_000_000;
+const TOO_MANY: &str = "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
+
 /// `PolicyRule` of `rbac.authorization.k8s.io/v1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -100,6 +108,32 @@ impl PolicyRule {
                         .all(|n| has(&self.resource_names, n))))
     }
 
+    fn lists(&self) -> [&[String]; 5] {
+        [
+            &self.verbs,
+            &self.api_groups,
+            &self.resources,
+            &self.resource_names,
+            &self.non_resource_urls,
+        ]
+    }
+
+    /// At least the number of [`Self::atoms`], and their bytes.
+    fn atoms_size(&self) -> (usize, usize) {
+        let count = self
+            .lists()
+            .iter()
+            .map(|list| list.len().max(1))
+            .fold(1, usize::saturating_mul);
+        let longest = self
+            .lists()
+            .map(|list| list.iter().map(String::len).max().unwrap_or(0));
+        (
+            count,
+            count.saturating_mul(BYTES_PER_ATOM + longest.iter().sum::<usize>()),
+        )
+    }
+
     fn atoms(&self) -> Vec<Self> {
         let one = |v: &String| vec![v.clone()];
         let mut atoms = Vec::new();
@@ -172,8 +206,23 @@ pub fn quoted_list(values: &[String]) -> String {
     )
 }
 
+/// The work is the product of the lengths of a rule's lists, and a namespace's admin writes both sides.
+fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
+    let (counts, bytes): (Vec<_>, Vec<_>) = wanted.iter().map(PolicyRule::atoms_size).unzip();
+    let [count, bytes] = [counts, bytes].map(|all| all.into_iter().fold(0, usize::saturating_add));
+    let words = held
+        .iter()
+        .flat_map(PolicyRule::lists)
+        .map(<[_]>::len)
+        .sum();
+    bytes <= ATOM_BYTES_LIMIT && count.saturating_mul(words) <= COMPARISONS_LIMIT
+}
+
 /// What of `wanted` is not covered by `held`, one line each, sorted; empty if everything is.
 pub fn missing_permissions(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<String> {
+    if !is_comparable(held, wanted) {
+        return vec![TOO_MANY.to_owned()];
+    }
     let uncovered = wanted
         .iter()
         .flat_map(PolicyRule::atoms)
