@@ -26,15 +26,6 @@ pub struct HostPort {
     pub port: i32,
 }
 
-impl HostPort {
-    /// Whether both cannot be had on one node.
-    pub fn conflicts(&self, other: &Self) -> bool {
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.ip == other.ip || self.ip.is_empty() || other.ip.is_empty())
-    }
-}
-
 /// The reason of a preemption victim's `DisruptionTarget` condition.
 pub const BY_PREEMPTION: &str = "PreemptionByScheduler";
 

@@ -76,6 +76,7 @@ mod service_cidr;
 mod service_defaults;
 mod service_families;
 mod service_warnings;
+mod size_limits;
 mod stateful_set;
 mod storage_class;
 mod strategy_options;
@@ -99,6 +100,7 @@ pub use addresses::canonical_ip_error;
 pub use expressions::{
     CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
 };
+pub use size_limits::check_size_limits;
 pub use strategy_options::{
     CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat,
     StrategyOptions, metadata_checks, strategy_options_for,

@@ -90,6 +90,7 @@ pub(crate) fn create(
     if has_known_finalizers(resource) {
         validate_known_finalizers(object, None, &mut errors);
     }
+    check_size(resource, object, None)?;
     resource.strategy().validate_create(object, &mut errors);
     invalid(resource, object, errors)?;
     Ok(resource.strategy().warnings(object, None))
@@ -111,6 +112,7 @@ pub(crate) fn update(
     resource.strategy().prepare_update(object, old);
     count_change(resource, object, old);
     keep_system_fields(object, old);
+    check_size(resource, object, Some(old))?;
     let checks = || validation::metadata_checks(&resource.kind.plural);
     let mut errors = metadata_errors(resource, object, old, checks);
     let mut warnings = resource.strategy().ratchet_update(object, old, &mut errors);
@@ -218,6 +220,13 @@ fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
     };
     let keys = new.keys().chain(old.keys()).filter(own);
     keys.into_iter().any(|key| new.get(key) != old.get(key))
+}
+
+/// Comes before the kind's validation, whose work the limits bound too.
+fn check_size(resource: &Resource, object: &Value, old: Option<&Value>) -> Result<(), Status> {
+    let (kind, mut errors) = (&resource.kind, FieldErrors::new());
+    validation::check_size_limits(&kind.group, &kind.kind, object, old, &mut errors);
+    invalid(resource, object, errors)
 }
 
 /// What is wrong with changed metadata, as often as upstream says it: once for each of its `checks`.
