@@ -77,24 +77,31 @@ fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
         Some(IntOrString::String(name)) => name,
     };
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
-    let mut ports = pod.named_ports.iter();
-    Some(
-        ports
-            .find(|p| *p.name == **name && *p.protocol == *protocol)?
-            .number,
-    )
+    let first = pod
+        .named_ports
+        .partition_point(|p| (&*p.name, &*p.protocol) < (name.as_str(), protocol));
+    let found = pod.named_ports.get(first)?;
+    (*found.name == **name && *found.protocol == *protocol).then_some(found.number)
 }
 
-/// The service's pods, in order of their names.
+/// How many pods a service may have. Each has its own list of the ports while the endpoints are computed.
+fn pods_limit(service: &Service) -> usize {
+    const PORTS_OF_ALL_PODS: usize = 500_000;
+    PORTS_OF_ALL_PODS / ports(service).len().max(1)
+}
+
+/// The service's pods up to its limit, in order of their names.
 fn selected_pods(
     pods: &Summaries<PodSummary>,
     service: &Service,
     selector: &BTreeMap<String, String>,
 ) -> Vec<Arc<PodSummary>> {
     let required = Vec::from_iter(label_pairs(selector));
-    pods.select(service.namespace(), &required, |pod| {
+    let mut selected = pods.select(service.namespace(), &required, |pod| {
         has_labels(selector, &pod.labels)
-    })
+    });
+    selected.truncate(pods_limit(service));
+    selected
 }
 
 /// Every change of a service, and every change of a pod that matters to one, puts the service into the queue.

@@ -114,10 +114,9 @@ impl NodeInfo {
         self.record_change(-1, &pod);
         self.requested.subtract(&pod.requests);
         self.scored.subtract(&pod.non_zero_requests);
-        for port in &pod.host_ports {
-            if let Some(at) = self.host_ports.iter().position(|p| p == port) {
-                self.host_ports.swap_remove(at);
-            }
+        if !pod.host_ports.is_empty() {
+            let others = self.pods.values().flat_map(|other| &other.host_ports);
+            self.host_ports = others.cloned().collect();
         }
         Some(pod)
     }

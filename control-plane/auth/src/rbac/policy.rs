@@ -4,7 +4,7 @@
 //!
 //! Upstream: `pkg/registry/rbac/validation`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use api_client::{Memoized, ObjectReader};
@@ -114,8 +114,11 @@ impl Rbac {
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<PolicyRule>, Vec<String>) {
         let compiled = self.compiled();
         let (mut rules, mut errors) = (Vec::new(), Vec::new());
+        // Many bindings may name one large role.
+        let mut seen = HashSet::new();
         for binding in compiled.bindings_of(user, namespace) {
             match compiled.rules_of(&binding.role, &binding.namespace) {
+                Some(found) if !seen.insert(found.as_ptr()) => {}
                 Some(found) => rules.extend(found.iter().cloned()),
                 None => errors.push(not_found(&binding.role)),
             }
@@ -210,7 +213,9 @@ fn add_binding(table: &mut Bindings, object: &Value, namespace: &str) {
     let Ok(role) = RoleRef::deserialize(&object["roleRef"]) else {
         return;
     };
-    for subject in object["subjects"].as_array().into_iter().flatten() {
+    let mut seen = HashSet::new();
+    let subjects = object["subjects"].as_array().into_iter().flatten();
+    for subject in subjects.filter(|subject| seen.insert(*subject)) {
         let name = text(subject, "/name");
         let (list, described) = match text(subject, "/kind") {
             "User" => (

@@ -19,8 +19,8 @@ use super::metrics::{self, SliceMetrics};
 use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
-    HEADLESS, belongs, hostname, is_headless, ports, publishes_not_ready, route, selected_pods,
-    selector, target_port,
+    HEADLESS, belongs, hostname, is_headless, pods_limit, ports, publishes_not_ready, route,
+    selected_pods, selector, target_port,
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
@@ -100,6 +100,14 @@ impl Controller for EndpointSlices {
         }
         let existing = self.slices.by_index(BY_SERVICE, &key.to_string());
         let pods = selected_pods(&self.pods, &service, selector);
+        if pods.len() == pods_limit(&service) {
+            let message = format!(
+                "With this many ports, only {} pods are endpoints: split the Service",
+                pods.len()
+            );
+            self.recorder
+                .record(&service, EventType::Warning, "TooManyEndpoints", message);
+        }
         let mut nodeless = false;
         let mut desired = Vec::new();
         for pod in pods.iter().filter(|pod| belongs(pod, true)) {

@@ -32,6 +32,7 @@ pub(crate) struct PodSummary {
     pub addresses: Box<[IpAddr]>,
     /// Host name and subdomain, if it has both.
     pub dns_name: Option<Box<(String, String)>>,
+    /// Sorted by name and protocol.
     pub named_ports: Box<[NamedPort]>,
 }
 
@@ -131,7 +132,9 @@ fn named_ports(spec: &PodSpec) -> Box<[NamedPort]> {
             number: port.container_port,
         })
     });
-    named.collect()
+    let mut named: Box<[_]> = named.collect();
+    named.sort_by(|a, b| (&a.name, &a.protocol).cmp(&(&b.name, &b.protocol)));
+    named
 }
 
 fn restarts(pod: &Pod) -> (i32, i32) {
