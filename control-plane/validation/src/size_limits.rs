@@ -8,6 +8,11 @@ use serde_json::Value;
 type Limit = (usize, &'static str, fn(&Value) -> usize);
 
 const POD: &[Limit] = &[
+    (
+        200,
+        "imagePullSecrets, with those of its service account",
+        |spec| lengths(spec, &["imagePullSecrets"]),
+    ),
     (500, "containers and init containers", |spec| {
         lengths(spec, &["containers", "initContainers"])
     }),

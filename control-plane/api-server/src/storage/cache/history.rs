@@ -14,8 +14,10 @@ const EVENTS_LIMIT: usize = 8192;
 const BYTES_LIMIT: usize = 4 << 20;
 /// So many bytes more for each object of the kind: its lists take longer, and must still be followed by a watch.
 const BYTES_PER_OBJECT: usize = 256;
-/// Changes that are remembered whatever their size.
+/// Changes that are remembered even beyond that, and after a compaction.
 const EVENTS_RETAINED: usize = 128;
+/// How far beyond the limit of bytes these may go. Objects of a megabyte would otherwise take hundreds for each kind.
+const RETAINED_BYTES: usize = 4 << 20;
 
 /// Recent changes, oldest first.
 #[derive(Debug)]
@@ -45,17 +47,22 @@ impl History {
         self.bytes += event.weight();
         self.events.push_back(event);
         let bytes_limit = BYTES_LIMIT + objects * BYTES_PER_OBJECT;
-        self.trim(|history| history.events.len() > EVENTS_LIMIT || history.bytes > bytes_limit);
+        self.trim(EVENTS_RETAINED, |history| {
+            history.events.len() > EVENTS_LIMIT || history.bytes > bytes_limit
+        });
+        self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
     /// Forgets changes up to `revision`.
     pub fn compact(&mut self, revision: Revision) {
-        self.trim(|history| history.events[0].revision <= revision);
+        self.trim(EVENTS_RETAINED, |history| {
+            history.events[0].revision <= revision
+        });
         self.events.shrink_to_fit();
     }
 
-    fn trim(&mut self, is_too_long: impl Fn(&Self) -> bool) {
-        while self.events.len() > EVENTS_RETAINED && is_too_long(self) {
+    fn trim(&mut self, retained: usize, is_too_long: impl Fn(&Self) -> bool) {
+        while self.events.len() > retained && is_too_long(self) {
             let Some(oldest) = self.events.pop_front() else {
                 break;
             };
