@@ -3,6 +3,7 @@
 mod aggregation;
 mod authorization;
 mod basics;
+mod careless_tenant;
 mod crds;
 mod custom_resources;
 mod device_allocation;
