@@ -107,9 +107,13 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
             client = client.with_root_certificate(ca);
         }
     }
-    Ok(match given(&options.proxy) {
+    let variables = dialer::ProxySettings::from_environment();
+    Ok(match given(&options.proxy).or(variables.proxy_url(url)) {
         Some(proxy) => client.with_proxy_url(proxy),
-        None => client,
+        // Without a proxy the client would read the variables by a rule of its own. This one applies to no host.
+        None => client
+            .with_proxy_url("http://unused.invalid")
+            .with_proxy_excludes("*,0.0.0.0/0,::/0"),
     })
 }
 
