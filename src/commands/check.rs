@@ -14,7 +14,6 @@ use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::node_agent::ProxyMode;
-use crate::cli::security::Security;
 
 /// For the datastore with its reserve, and a few images.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -112,7 +111,27 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
     };
     let failure =
         |error| PreflightFailure::fatal(format!("{error:#}"), "correct the flag or its file");
-    Vec::from_iter(Security::load(args).err().map(failure))
+    let warning = |text| PreflightFailure::warning(text, "correct or remove it");
+    let (mut args, mut found) = (args.clone(), Vec::new());
+    let s3 = &mut args.snapshots.s3;
+    // The service may have variables that this shell lacks.
+    for (key, variable) in [
+        (&mut s3.etcd_s3_access_key, "AWS_ACCESS_KEY_ID"),
+        (&mut s3.etcd_s3_secret_key, "AWS_SECRET_ACCESS_KEY"),
+    ] {
+        if s3.etcd_s3 && key.is_none() {
+            *key = Some(variable.to_owned());
+            found.push(PreflightFailure::warning(
+                format!("--etcd-s3: {variable} is not set here"),
+                "set it for the service, or use its flag",
+            ));
+        }
+    }
+    match super::server::load_configuration(&args) {
+        Ok((security, _)) => found.extend(security.warnings.into_iter().map(warning)),
+        Err(error) => found.push(failure(error)),
+    }
+    found
 }
 
 fn disk(role: &Role) -> Vec<PreflightFailure> {

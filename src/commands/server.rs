@@ -80,8 +80,10 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         return masters::reset(&server).await;
     }
     args.expected_settings()?;
-    args.inflight.check()?;
-    args.timers.fixed()?;
+    let (security, bucket) = load_configuration(&args)?;
+    for warning in &security.warnings {
+        tracing::warn!("{warning}");
+    }
     let advertise_address = tokio::select! {
         address = address::wait(&args, &health) => address,
         () = signals.received() => return Ok(()),
@@ -97,14 +99,21 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         health,
         node_health,
         fenced: masters::Fenced::default(),
-        bucket: args.snapshots.bucket()?,
-        security: Security::load(&args)?,
+        bucket,
+        security,
     };
     match serve(&args, &identified, &server, &disk, &mut signals).await? {
         End::Signal => Ok(()),
         // The address is in listeners, certificates, the member's URL and the Node: a start takes care of all of them.
         End::NewAddress => Err(process::restart()),
     }
+}
+
+/// Validates the flags and reads the files that they name. `xebec check` calls this too, so that what it passes starts.
+pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
+    args.inflight.check()?;
+    args.timers.fixed()?;
+    Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
 
 async fn serve(

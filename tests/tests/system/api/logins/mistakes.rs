@@ -11,7 +11,7 @@ const ADMISSION: &str = "--admission-control-config-file=file";
 
 /// Flags, the file without its kind and version, and a part of the error.
 #[rustfmt::skip]
-const CASES: [(&str, &str, &str); 23] = [
+const CASES: [(&str, &str, &str); 26] = [
     ("--oidc-groups-claim=groups", "", "--oidc-issuer-url"),
     ("--oidc-issuer-url=http://127.0.0.1:1 --oidc-client-id=a", "", "--oidc-issuer-url: expected https://"),
     ("--oidc-signing-algs=HS256", "", "expected one of RS256"),
@@ -30,6 +30,9 @@ const CASES: [(&str, &str, &str); 23] = [
     ("--authorization-mode=Node,RBAC,Webhook", "", "--authorization-webhook-config-file"),
     (AUTHORIZATION, "authorizers: [{type: RBAC, name: rbac}]", "must include Node and RBAC"),
     (AUTHORIZATION, "authorizers: [{type: Webhook, name: a, webhook: {timeout: 1m}}]", "authorizers[0].webhook.timeout"),
+    ("--audit-policy-file=file", "{apiVersion: audit.k8s.io/v1, kind: Policy}", "0 rules"),
+    ("--audit-log-path=absent/audit.log", "", "create the directory absent"),
+    ("--etcd-s3", "", "needs --etcd-s3-bucket"),
     ("--service-account-key-file=file", "a", "has no key in PEM"),
     ("--enable-admission-plugins=PodSecurityPolicy", "", "there is no plugin PodSecurityPolicy"),
     ("--disable-admission-plugins=RBACEscalation", "", "there is no plugin"),
