@@ -54,6 +54,8 @@ xebec snapshot status before-upgrade.snapshot
 xebec snapshot restore store.snapshot --data-dir /srv/store
 xebec cluster restore before-upgrade.snapshot
 xebec cluster reset
+xebec cluster settings --set network-backend=vxlan
+xebec cluster promote
 xebec cluster rejoin --join https://192.0.2.11:6443 --token TOKEN
 xebec import /var/lib/rancher/k3s/server/db/state.db --dry-run
 xebec secrets-encrypt status
