@@ -149,6 +149,8 @@ case ${1-} in
     mount_sys
     mount_private_directories
     protect_sysctls
+    # As under systemd. `unshare` has made all mounts private, so they have no peers outside the sandbox.
+    mount -n --make-rshared /
     create_network
     unset HIERARCHIES
     # kubectl keys its cache by address, and all sandboxes have the same addresses.

@@ -58,6 +58,25 @@ fn known(agent: &Path) -> impl Fn(&str) -> bool + use<> {
     move |name| memchr::memmem::find(&database, name.as_bytes()).is_some()
 }
 
+/// The folders below which the agent, its containerd and CSI drivers mount and attach things. Any other mount in the data directory is
+/// the operator's, such as a disk for images.
+fn folders_with_own_mounts(agent: &Path) -> Vec<PathBuf> {
+    let whole = [
+        "kubelet/pods",
+        "pods",
+        "containerd/state",
+        "containerd/root/tmpmounts",
+    ];
+    let by_entry = ["kubelet/plugins", "storage"].map(|folder| entries(agent.join(folder)));
+    let by_entry = by_entry.into_iter().flatten().map(|(_, path)| path);
+    let all = whole.map(|folder| agent.join(folder)).into_iter();
+    let all = all
+        .chain(by_entry.filter(|path| !path.is_symlink()))
+        .chain(node_volumes::outside_volumes(agent));
+    all.filter_map(|folder| folder.canonicalize().ok())
+        .collect()
+}
+
 /// Leaves the node as a restart of its machine does. `data_dir` holds the folder `agent`; all data stay.
 ///
 /// # Errors
@@ -75,12 +94,8 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
         }
     }
     node_runtime::containerd::remove_state(&agent)?;
-    let outside = node_volumes::outside_volumes(&agent);
-    for folder in [&agent, &data_dir.canonicalize()?]
-        .into_iter()
-        .chain(&outside)
-    {
-        node_volumes::release(folder).map_err(io::Error::other)?;
+    for folder in folders_with_own_mounts(&agent) {
+        node_volumes::release(&folder).map_err(io::Error::other)?;
     }
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
     for uid in pods(&agent) {

@@ -1,11 +1,17 @@
 //! What is mounted where, and binding and unmounting, each of which may be asked for twice.
+//!
+//! A bind mount of a host's directory is a peer of the host's mount. Disks that the host mounts in that directory appear in the bind
+//! mount too, and unmounting such a copy unmounts the host's disk. No unmount here propagates in that way (ADR 0102).
 
 mod error;
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use node_io::same_file;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 pub use error::{Cause, MountError};
@@ -29,7 +35,7 @@ pub struct Mount {
 
 /// All mounts at or below a path, in the order in which they were made.
 pub fn below(path: &Path) -> Result<Vec<Mount>, MountError> {
-    let table = std::fs::read("/proc/self/mountinfo").map_err(MountError::MountInfo)?;
+    let table = std::fs::read("/proc/thread-self/mountinfo").map_err(MountError::MountInfo)?;
     // Others may have mounted something at a path that is no UTF-8.
     let table = String::from_utf8_lossy(&table);
     let all = table.lines().filter_map(parse);
@@ -91,6 +97,19 @@ fn unescape(text: &str) -> String {
         .replace("\\134", "\\")
 }
 
+/// Creates a directory or an empty file to mount on. One that exists is not opened, since something may be mounted on it.
+pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    let created = match is_directory {
+        true => std::fs::create_dir(path),
+        false => std::fs::File::create_new(path).map(drop),
+    };
+    match created {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
+}
+
 /// Shows `from` at `to` as well, which exists; unless something is mounted there already.
 pub fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), MountError> {
     let found = at(to)?;
@@ -130,24 +149,78 @@ fn restrictions(path: &Path) -> MsFlags {
     kept.fold(MsFlags::empty(), |kept, (_, flag)| kept | flag)
 }
 
-/// Takes away all that is mounted at the path, and nothing below; whoever still has a file open there keeps it until it is closed.
+/// Unmounts what is mounted at the path, with all mounts inside it. Open files stay usable. The mount point may be removed.
 pub fn unmount(path: &Path) -> Result<(), MountError> {
-    while at(path)?.is_some() {
-        detach(path)?;
+    let tree = below(path)?;
+    match tree.iter().any(|mount| mount.point == path) {
+        true => unmount_trees(&tree),
+        false => Ok(()),
     }
-    Ok(())
 }
 
-/// Unmounts everything at or below a path, the innermost first.
-pub fn unmount_below(path: &Path) -> Result<(), MountError> {
-    let mut all = below(path)?;
-    all.sort_by_key(|mount| std::cmp::Reverse(mount.point.components().count()));
-    all.iter().try_for_each(|mount| detach(&mount.point))
+/// Unmounts everything below a directory. A mount at the directory itself stays.
+pub fn unmount_below(directory: &Path) -> Result<(), MountError> {
+    let mut all = below(directory)?;
+    all.retain(|mount| mount.point != directory);
+    unmount_trees(&all)
+}
+
+/// Unmounts the outermost of these mounts, which takes the others along. One that fails does not keep the rest mounted.
+fn unmount_trees(mounts: &[Mount]) -> Result<(), MountError> {
+    let mut points: Vec<&Path> = mounts.iter().map(|mount| &*mount.point).collect();
+    points.sort();
+    let (mut rest, mut outcome) = (&points[..], Ok(()));
+    while let Some(root) = rest.first() {
+        let size = rest.partition_point(|point| point.starts_with(root));
+        outcome = outcome.and(match rest[1..size].first() {
+            None => detach(root),
+            // The lower of two stacked mounts has no path by which it could be made private.
+            Some(next) if next == root => remove_busy_mount_point(root),
+            Some(_) => remove_busy_mount_point(root)
+                .or_else(|_| make_private(root).and_then(|()| detach(root))),
+        });
+        rest = &rest[size..];
+    }
+    outcome
+}
+
+/// Removes a mount point from a mount namespace in which nothing is mounted on it. The kernel then detaches what is mounted there in
+/// all other namespaces, and propagates nothing (`mount_namespaces(7)`).
+fn remove_busy_mount_point(point: &Path) -> Result<(), MountError> {
+    // The directory has several paths if the data directory is a bind mount.
+    let is_here = |mount: &Mount| {
+        let parents = mount.point.parent().zip(point.parent());
+        mount.point.file_name() == point.file_name()
+            && parents.is_some_and(|(a, b)| same_file(a, b))
+    };
+    let in_own_namespace = || {
+        let root = Path::new("/");
+        unshare(CloneFlags::CLONE_NEWNS).map_err(unmount_error(point))?;
+        make_private(root)?;
+        for mount in below(root)?.into_iter().filter(is_here) {
+            detach(&mount.point)?;
+        }
+        remove_mount_point(point)
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, in_own_namespace);
+        let outcome = thread.ok().and_then(|thread| thread.join().ok());
+        outcome.unwrap_or_else(|| Err(unmount_error(point)(nix::Error::EAGAIN)))
+    })
+}
+
+fn make_private(point: &Path) -> Result<(), MountError> {
+    let flags = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
+    nix::mount::mount(NONE, point, NONE, flags, NONE).map_err(unmount_error(point))
 }
 
 /// Ends what was mounted or bound for one pod, and removes the path. Only what is empty is removed: never data.
 pub fn cleanup_mount_point(path: &Path) -> Result<(), MountError> {
     unmount(path)?;
+    remove_mount_point(path)
+}
+
+fn remove_mount_point(path: &Path) -> Result<(), MountError> {
     let removed = match std::fs::symlink_metadata(path) {
         Ok(about) if about.is_dir() => std::fs::remove_dir(path),
         Ok(about) if about.len() == 0 => std::fs::remove_file(path),
@@ -166,10 +239,18 @@ pub fn cleanup_mount_point(path: &Path) -> Result<(), MountError> {
 }
 
 fn detach(point: &Path) -> Result<(), MountError> {
-    nix::mount::umount2(point, MntFlags::MNT_DETACH).map_err(|source| MountError::Unmount {
+    match nix::mount::umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        // It was the propagated copy of a mount that has just been unmounted.
+        Err(_) if at(point)?.is_none() => Ok(()),
+        outcome => outcome.map_err(unmount_error(point)),
+    }
+}
+
+fn unmount_error(point: &Path) -> impl FnOnce(nix::Error) -> MountError {
+    move |source| MountError::Unmount {
         path: point.into(),
         source,
-    })
+    }
 }
 
 #[cfg(test)]
@@ -230,5 +311,48 @@ mod tests {
             assert!(!is_mount_point(&to).expect("statx"));
         }
         assert!(from.join("file").exists());
+    }
+
+    /// In each script `host` is the host's directory, and `data/pod/v` a pod's mount of it.
+    #[test]
+    fn no_unmount_reaches_the_hosts_disks() {
+        if !nix::unistd::geteuid().is_root() {
+            skip::because("it must run as root");
+            return;
+        }
+        let scripts = [
+            // As version 0.3.0 mounted a subPath.
+            "disk host/a; disk host/a/b; mount --rbind host data/pod/v",
+            "mount --bind host data/pod/v; disk host/later",
+            "mount --bind host data/pod/v; disk host; disk host/a",
+            "touch data/pod/v/hidden; mount --bind host data/pod/v; disk host/a",
+            "mkdir alias; mount --bind data alias; mount --bind host data/pod/v; disk host/a",
+            "disk host/a; mount --rbind . data/pod/v",
+        ];
+        // Nothing that this thread mounts outlives it.
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        make_private(Path::new("/")).unwrap();
+        for script in scripts {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path().canonicalize().unwrap();
+            let prelude = "disk() { mkdir -p $1; mount -t tmpfs disk $1; }; \
+                disk $0; mount --make-shared $0; cd $0; mkdir -p host data/pod/v";
+            let mut shell = std::process::Command::new("sh");
+            shell
+                .args(["-ec", &format!("{prelude}; {script}")])
+                .arg(&root);
+            assert!(shell.status().unwrap().success(), "{script}");
+            let (host, pod) = (root.join("host"), root.join("data/pod"));
+            let disks = below(&host).unwrap();
+            assert!(
+                !disks.is_empty() && below(&pod).unwrap().len() > 1,
+                "{script}"
+            );
+            unmount_below(&pod).expect(script);
+            assert_eq!(below(&host).unwrap(), disks, "{script}");
+            assert_eq!(below(&pod).unwrap(), [], "{script}");
+            std::fs::remove_dir_all(&pod).expect(script);
+            detach(&root).unwrap();
+        }
     }
 }

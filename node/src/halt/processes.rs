@@ -45,7 +45,9 @@ fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
             let named = word.parent().and_then(|named| named.strip_prefix("/").ok());
             named.is_some_and(|named| same_file(&path.join("root").join(named), folder))
         };
-        let is_runtime = program.starts_with("containerd") && words.any(is_here);
+        // Not an operator's snapshotter, such as `containerd-stargz-grpc`, which may name the socket too.
+        let is_containerd = program == "containerd" || program.starts_with("containerd-shim");
+        let is_runtime = is_containerd && words.any(is_here);
         Some(ProcessInfo {
             pid,
             parent,

@@ -8,53 +8,62 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::MsFlags;
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
+use node_core::mounts;
 use node_core::mounts::{Cause, MountError};
+use node_io::same_file;
 
-/// Binds `volume/subpath` to `target` and gives the target back; a missing directory is created. The kernel resolves the path and
-/// refuses whatever would leave the volume.
+/// Binds `volume/subpath` to `target` and returns the target; a missing directory is created. As with the kubelet, the bind mount
+/// does not include what is mounted below the subPath.
 pub fn bind(volume: &Path, subpath: &str, target: &Path) -> Result<PathBuf, MountError> {
-    let failed = |source: Cause| MountError::SubPath {
+    try_bind(volume, subpath, target).map_err(|source| MountError::SubPath {
         subpath: subpath.into(),
         source,
-    };
-    if volume.is_file() {
-        return Err(failed("the volume is a file".into()));
-    }
-    let root = open(
-        volume,
-        OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC,
-        Mode::empty(),
-    )
-    .map_err(|e| failed(e.into()))?;
-    let part = resolve(&root, volume, subpath).map_err(|e| failed(e.into()))?;
-    let is_directory =
-        fstat(&part).map_err(|e| failed(e.into()))?.st_mode & libc::S_IFMT == libc::S_IFDIR;
-    if let Some(parent) = target.parent() {
-        std::fs::create_dir_all(parent).map_err(|e| failed(e.into()))?;
-    }
-    if is_directory {
-        std::fs::create_dir_all(target).map_err(|e| failed(e.into()))?;
-    } else {
-        std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(target)
-            .map_err(|e| failed(e.into()))?;
-    }
-    // What an earlier run of the container had here is dead.
-    let _ = nix::mount::umount2(target, nix::mount::MntFlags::MNT_DETACH);
-    let source = format!("/proc/self/fd/{}", part.as_raw_fd());
-    let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-    nix::mount::mount(
-        Some(source.as_str()),
-        target,
-        None::<&str>,
-        flags,
-        None::<&str>,
-    )
-    .map_err(|e| failed(e.into()))?;
+    })?;
     Ok(target.to_path_buf())
+}
+
+fn try_bind(volume: &Path, subpath: &str, target: &Path) -> Result<(), Cause> {
+    let volume = volume.canonicalize()?;
+    let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+    let root = open(&volume, flags, Mode::empty())?;
+    let part = resolve(&root, &volume, &without_links(&volume, subpath)?)?;
+    let source = PathBuf::from(format!("/proc/self/fd/{}", part.as_raw_fd()));
+    if same_file(&source, target) {
+        return Ok(());
+    }
+    // The file that an earlier run of the container had here has been replaced, perhaps by one of another type.
+    if target.try_exists().unwrap_or(true) {
+        mounts::cleanup_mount_point(target)?;
+    }
+    mounts::create_mount_point(target, source.is_dir())?;
+    let none = None::<&str>;
+    Ok(nix::mount::mount(
+        Some(&source),
+        target,
+        none,
+        MsFlags::MS_BIND,
+        none,
+    )?)
+}
+
+/// Follows the links in the existing part of a subPath, which may be absolute if they stay in the volume. A container can change them
+/// at any time, so [`resolve`] has the kernel check the result.
+fn without_links(volume: &Path, subpath: &str) -> Result<String, Cause> {
+    let whole = volume.join(subpath);
+    let existing = whole
+        .ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(volume);
+    let mut real = existing.canonicalize()?;
+    real.extend(whole.strip_prefix(existing)?);
+    let inside = real
+        .strip_prefix(volume)
+        .map_err(|_| "a symbolic link leads out of the volume")?;
+    Ok(format!(
+        "./{}",
+        inside.to_str().ok_or("the path is not UTF-8")?
+    ))
 }
 
 fn resolve(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<OwnedFd> {
@@ -130,5 +139,45 @@ mod tests {
             found.expect("a folder").permissions().mode() & 0o7777
         });
         assert_eq!(modes, [0o2777, 0o2777, 0o700]);
+    }
+
+    #[test]
+    fn subpaths_stay_in_their_volume_and_can_be_mounted_again() {
+        if !nix::unistd::geteuid().is_root() {
+            skip::because("it must run as root");
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let [volume, read_only, target] = ["volume", "ro", "pod/0"].map(|name| root.join(name));
+        std::fs::create_dir_all(volume.join("a/b")).unwrap();
+        std::fs::write(volume.join("file"), "text").unwrap();
+        for (link, to) in [
+            ("absolute", volume.join("a")),
+            ("a/b/up", "..".into()),
+            ("out", root.clone()),
+        ] {
+            std::os::unix::fs::symlink(to, volume.join(link)).unwrap();
+        }
+        std::fs::create_dir(&read_only).unwrap();
+        mounts::bind(&volume, &read_only, true).unwrap();
+        for (from, subpath, expected) in [
+            (&read_only, "file", "file"),
+            (&read_only, "file", "file"),
+            (&volume, "absolute", "a"),
+            (&volume, "absolute/new/", "a/new"),
+            (&volume, "a/b/up/other", "a/other"),
+            (&volume, ".", ""),
+            (&volume, "file", "file"),
+        ] {
+            bind(from, subpath, &target).expect(subpath);
+            assert!(same_file(&target, &volume.join(expected)), "{subpath}");
+            assert_eq!(mounts::below(&target).unwrap().len(), 1, "{subpath}");
+        }
+        for subpath in ["out", "out/new", "file/below"] {
+            bind(&volume, subpath, &target).expect_err(subpath);
+        }
+        assert!(!root.join("new").exists());
+        mounts::unmount_below(&root).unwrap();
     }
 }
