@@ -97,6 +97,7 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     for folder in folders_with_own_mounts(&agent) {
         node_volumes::release(&folder).map_err(io::Error::other)?;
     }
+    node_volumes::unlink_kubelet_dir(&agent)?;
     let cgroups = Cgroups::detect(Driver::Cgroupfs);
     for uid in pods(&agent) {
         cgroups.remove_pod(&uid).await;
@@ -136,7 +137,6 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
         // Several containers share a shim's socket.
         let _ = std::fs::remove_file(address.trim_start_matches("unix://"));
     }
-    node_volumes::unlink_kubelet_dir(&agent)?;
     // Only empty ones go.
     for folder in [logs::LINKS, logs::LOG_ROOT, BY_CONTAINER[1], "/var/lib/cni"] {
         let _ = std::fs::remove_dir(folder);

@@ -43,6 +43,12 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     let saved = pods.restore().await;
     tasks.keep_running("clock-watch", pods.clone(), Pods::watch_clock_steps);
     tasks.supervise("pleg", pods.clone(), pleg::run);
+    let directory = (parts.volumes.kubelet_dir().clone(), config.health.clone());
+    tasks.keep_running(
+        "kubelet-directory-task",
+        directory,
+        |(directory, health)| directory.keep_linked(health),
+    );
     shutdown::start(tasks, config, &pods);
     start_resources(agent, &parts, pods.clone());
     serve(agent, &parts, listeners, pods.clone());

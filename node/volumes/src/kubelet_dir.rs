@@ -3,15 +3,21 @@
 //! Drivers run in pods that mount `/var/lib/kubelet` from their node and know no other path. So that path leads to this agent's own
 //! directory, unless something else has it. Must not know what the directories are used for.
 
+mod link;
+
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use health::Health;
+
+use link::LinkError;
 
 /// Where drivers look for a kubelet.
 const WELL_KNOWN: &str = "/var/lib/kubelet";
-/// A file that each kubelet keeps in its directory.
-const KUBELET_MARKER: &str = "cpu_manager_state";
+const LINK_PERIOD: Duration = Duration::from_secs(10);
 const DIRECTORY: &str = "kubelet";
 const PODS: &str = "pods";
 const PLUGINS: &str = "plugins";
@@ -40,14 +46,32 @@ impl KubeletDir {
         for part in PARTS {
             std::fs::create_dir_all(kubelet_dir.root.join(part))?;
         }
-        if !ensure_symlinks(Path::new(WELL_KNOWN), &kubelet_dir.root) {
-            tracing::warn!(
-                path = WELL_KNOWN,
-                to = %kubelet_dir.root.display(),
-                "the kubelet directory is in use by another program: set the kubelet directory of CSI drivers and device plugins"
-            );
-        }
+        // Before any plugin's pod starts. `keep_linked` reports a failure.
+        let _ = link::ensure(Path::new(WELL_KNOWN), &kubelet_dir.root, link::find_kubelet);
         Ok(kubelet_dir)
+    }
+
+    /// Keeps the well-known path leading here, and fails the check `kubelet-directory` while it does not. Never returns.
+    pub async fn keep_linked(self, health: Health) {
+        let check = health.check("kubelet-directory", "see docs/nodes.md");
+        let mut has_warned = false;
+        loop {
+            match link::ensure(Path::new(WELL_KNOWN), &self.root, link::find_kubelet) {
+                Ok(()) => check.pass(),
+                // Several nodes on one machine are no fault.
+                Err(error @ LinkError::OtherAgent(_)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, own = %self.root.display(), "set the kubelet directory of CSI drivers and device plugins");
+                    }
+                    check.pass();
+                }
+                Err(error) => check.fail_with_fix(
+                    format!("CSI drivers and device plugins do not find the agent in {WELL_KNOWN}: {error}"),
+                    format!("{}, and then restart their pods", error.fix()),
+                ),
+            }
+            tokio::time::sleep(LINK_PERIOD).await;
+        }
     }
 
     /// One that leads nowhere else.
@@ -95,12 +119,9 @@ impl KubeletDir {
     }
 }
 
-/// Removes the links from the well-known path into `agent_dir`.
+/// Removes the links from the well-known path into `agent_dir`, and puts back what was there before.
 pub fn leave(agent_dir: &Path) -> io::Result<()> {
-    let parts = PARTS.map(|name| Path::new(WELL_KNOWN).join(name));
-    let links = parts.into_iter().chain([WELL_KNOWN.into()]);
-    let mut ours = links.filter(|link| link.read_link().is_ok_and(|to| to.starts_with(agent_dir)));
-    ours.try_for_each(std::fs::remove_file)
+    link::remove(Path::new(WELL_KNOWN), agent_dir)
 }
 
 /// The first release has its pods in the agent's directory itself. They stay there: that version knows their mounts by this path, and
@@ -114,72 +135,9 @@ fn make_root(agent_dir: &Path) -> io::Result<PathBuf> {
     std::fs::canonicalize(root)
 }
 
-/// Leads a path to `root`, or its parts where it is a directory that others use too; whether it does now. Not if a kubelet has it, though
-/// that may have no pods: it would clear ours away.
-fn ensure_symlinks(path: &Path, root: &Path) -> bool {
-    ensure_symlink(path, root)
-        || path.is_dir()
-            && !path.is_symlink()
-            && !path.join(KUBELET_MARKER).exists()
-            && PARTS
-                .iter()
-                .all(|name| ensure_symlink(&path.join(name), &root.join(name)))
-}
-
-fn ensure_symlink(path: &Path, to: &Path) -> bool {
-    if std::fs::canonicalize(path).is_ok_and(|found| found == to) {
-        return true;
-    }
-    match std::fs::symlink_metadata(path) {
-        // Left by an agent whose data are gone.
-        Ok(about) if about.is_symlink() && !path.exists() => {
-            let _ = std::fs::remove_file(path);
-        }
-        // Only an empty one goes.
-        Ok(about) if about.is_dir() => {
-            let _ = std::fs::remove_dir(path);
-        }
-        _ => {}
-    }
-    let parent = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(parent).is_ok() && symlink(to, path).is_ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_well_known_path_leads_to_one_agent() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let at = |name: &str| directory.path().join(name);
-        let [first, second, known] = ["first", "second", "var/known"].map(at);
-        for root in [&first, &second] {
-            for part in PARTS {
-                std::fs::create_dir_all(root.join(part)).expect("made");
-            }
-        }
-        assert!(ensure_symlinks(&known, &first) && ensure_symlinks(&known, &first));
-        assert!(!ensure_symlinks(&known, &second), "it is the first one's");
-        std::fs::remove_dir_all(&first).expect("removed");
-        assert!(ensure_symlinks(&known, &second), "nobody has it any more");
-        std::fs::remove_file(&known).expect("removed");
-        std::fs::create_dir_all(known.join("seccomp")).expect("made");
-        assert!(ensure_symlinks(&known, &second), "its parts lead there");
-        assert_eq!(
-            std::fs::canonicalize(known.join(PODS)).expect("a link"),
-            std::fs::canonicalize(second.join(PODS)).expect("a directory")
-        );
-        std::fs::remove_file(known.join(PODS)).expect("removed");
-        std::fs::create_dir_all(known.join("pods/running")).expect("made");
-        assert!(
-            !ensure_symlinks(&known, &second),
-            "a kubelet has pods there"
-        );
-        std::fs::remove_dir(known.join("pods/running")).expect("removed");
-        std::fs::write(known.join(KUBELET_MARKER), "").expect("written");
-        assert!(!ensure_symlinks(&known, &second), "a kubelet may start any");
-    }
 
     #[test]
     fn pods_of_the_first_release_stay_where_they_are() {
