@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Component, Path};
+use std::path::Path;
 
 use super::ownership;
 
@@ -30,6 +30,10 @@ pub type Files = BTreeMap<String, File>;
 
 /// Makes the volume hold exactly `files`. Does nothing if it does already.
 pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
+    let cleaned = files
+        .iter()
+        .map(|(name, file)| Ok((cleaned(name)?, file.clone())));
+    let files = &cleaned.collect::<io::Result<Files>>()?;
     let data = target.join(DATA);
     if data.is_dir() && same(&data, files, group) && links_exist(target, files) {
         return Ok(());
@@ -41,7 +45,9 @@ pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()>
     symlink(&fresh, &pending)?;
     std::fs::rename(&pending, &data)?;
     link(target, files)?;
-    remove_unused(target, files, &fresh)
+    remove_unused(target, files, &fresh)?;
+    // For the directory of the volume and the links in it.
+    ownership::apply_fs_group(target, group, true)
 }
 
 fn new_directory(target: &Path) -> io::Result<String> {
@@ -56,7 +62,7 @@ fn new_directory(target: &Path) -> io::Result<String> {
 
 fn fill(directory: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     for (name, file) in files {
-        let path = directory.join(checked(name)?);
+        let path = directory.join(name);
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
@@ -69,12 +75,13 @@ fn fill(directory: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     ownership::apply_fs_group(directory, group, true)
 }
 
-/// A path that stays in the volume and hides no name of ours.
-fn checked(name: &str) -> io::Result<&Path> {
-    let path = Path::new(name);
-    let inside = path.components().all(|c| matches!(c, Component::Normal(_)));
-    if inside && !name.is_empty() && !name.starts_with("..") {
-        return Ok(path);
+/// The path without `./` and doubled slashes, if it stays in the volume and hides no name of ours.
+fn cleaned(name: &str) -> io::Result<String> {
+    let parts = name.split('/').filter(|part| !matches!(*part, "" | "."));
+    let parts: Vec<&str> = parts.collect();
+    let is_inside = !name.starts_with('/') && !parts.contains(&"..");
+    if is_inside && parts.first().is_some_and(|first| !first.starts_with("..")) {
+        return Ok(parts.join("/"));
     }
     Err(io::Error::new(
         io::ErrorKind::InvalidInput,
@@ -209,5 +216,17 @@ mod tests {
         assert!(dir.path().join("keys").is_dir() && dir.path().join("a").is_file());
         let names = std::fs::read_dir(dir.path()).expect("a directory").count();
         assert_eq!(names, 4, "keys, a, ..data and its target");
+    }
+
+    #[test]
+    fn paths_are_cleaned() {
+        for (path, expected) in [
+            ("./a", Some("a")),
+            ("a//b/./c/", Some("a/b/c")),
+            ("./..data", None),
+            (".", None),
+        ] {
+            assert_eq!(cleaned(path).ok().as_deref(), expected, "{path}");
+        }
     }
 }

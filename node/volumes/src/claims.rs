@@ -112,6 +112,7 @@ impl Claims {
                 return Ok(Ready {
                     path: blocking(move || host_path::check(&path)).await?,
                     read_only,
+                    keeps_labels: true,
                     ..Ready::default()
                 });
             }
@@ -124,12 +125,14 @@ impl Claims {
                 .map_err(|why| to_mount.failed("MountVolume.SetUp", format!("{step}: {why}")))?;
         }
         let earlier = self.records.get(spec::uid(pod), &volume.name);
+        let earlier = earlier.filter(|record| record.begun);
         let mut record = Record {
             volume_data: self.volume_data(&to_mount),
             // What an earlier try may have left is the driver's to clean up, whatever comes of this one.
-            begun: earlier.is_some_and(|record| record.begun),
+            begun: earlier.is_some(),
             ..Record::default()
         };
+        record.volume_data.in_tree &= earlier.is_none_or(|record| record.volume_data.in_tree);
         let must_attach = policy.attach && to_mount.claim.is_some();
         if must_attach {
             record.volume_data.attachment = source::attachment(&to_mount.source, &self.node_name());
@@ -237,6 +240,7 @@ impl Claims {
                 .target(spec::uid(pod), &record.volume_data),
             is_device: record.volume_data.block,
             read_only: record.volume_data.read_only,
+            keeps_labels: record.volume_data.read_only || record.volume_data.driver == NFS,
             group: record.volume_data.group,
             refresh_at: [record.refresh_at, record.expand_at]
                 .into_iter()
@@ -257,6 +261,7 @@ impl Claims {
                 .and_then(|claim| claim.metadata.name.clone())
                 .unwrap_or_default(),
             block: to_mount.block,
+            in_tree: !to_mount.source.is_plugin && !to_mount.block,
             read_only: to_mount.read_only,
             group: to_mount.group,
             ..VolumeData::default()

@@ -12,7 +12,7 @@ use node_core::objects::Sources;
 use node_core::{fieldref, spec};
 
 use super::atomic::{File, Files};
-use super::{Failure, OperationError, Ready, Tokens, atomic, blocking, tmpfs};
+use super::{Failure, OperationError, Ready, Tokens, atomic, blocking, ownership, tmpfs};
 use crate::request::Request;
 
 /// Permission bits of a volume's files unless the pod says otherwise.
@@ -35,9 +35,12 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let path = request.directory();
     let at = path.clone();
     blocking(move || {
+        let is_new = !at.exists();
         std::fs::create_dir_all(&at)?;
         if in_memory {
             tmpfs::mount(&at, None)?;
+        } else if is_new {
+            ownership::open_to_all(&at)?;
         }
         atomic::write(&at, &files, group).map_err(Into::into)
     })
@@ -142,7 +145,11 @@ async fn projection(
         };
         return Ok((Files::from([(s.path.clone(), file)]), Some(refresh_at)));
     }
-    Err(OperationError::UnsupportedProjection)
+    // The API server leaves an empty source where it has dropped a field whose feature is off.
+    match *source == VolumeProjection::default() {
+        true => Ok((Files::new(), None)),
+        false => Err(OperationError::UnsupportedProjection),
+    }
 }
 
 /// The user that all containers run as, if it is the same for all.
@@ -308,7 +315,7 @@ mod tests {
         let missing = config_map(&sources, "m", &[item("x")], false, 0o644);
         assert_eq!(
             missing.expect_err("no key").to_string(),
-            "references non-existent config key: x"
+            "configmap references non-existent config key: x"
         );
         assert_eq!(
             config_map(&sources, "x", &[], false, 0o644)

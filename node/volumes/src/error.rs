@@ -29,7 +29,7 @@ pub enum OperationError {
     NoPlugin,
     #[error("{kind} \"{name}\" not found")]
     ObjectNotFound { kind: &'static str, name: String },
-    #[error("references non-existent {kind} key: {key}")]
+    #[error("{}references non-existent {kind} key: {key}", if *kind == "config" { "configmap " } else { "" })]
     KeyNotFound { kind: &'static str, key: String },
     #[error("projected volume source is not supported")]
     UnsupportedProjection,

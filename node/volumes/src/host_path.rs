@@ -16,6 +16,7 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let path = blocking(move || check(&source)).await?;
     Ok(Ready {
         path,
+        keeps_labels: true,
         ..Ready::default()
     })
 }

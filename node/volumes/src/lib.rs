@@ -83,6 +83,8 @@ struct Ready {
     path: PathBuf,
     is_device: bool,
     read_only: bool,
+    /// Whether the runtime must leave the SELinux labels of its files alone.
+    keeps_labels: bool,
     /// A group that containers need to have.
     group: Option<i64>,
     /// When it must be refreshed.
@@ -98,6 +100,8 @@ pub struct Mounted {
     pub devices: BTreeSet<String>,
     /// Those that no container may write to.
     pub read_only: BTreeSet<String>,
+    /// Those whose files keep their SELinux labels, since they are the host's, a server's, or read-only.
+    pub keep_labels: BTreeSet<String>,
     /// Groups that containers have because of their volumes.
     pub groups: BTreeSet<i64>,
     /// When one of them must be renewed.
@@ -229,6 +233,9 @@ impl Volumes {
             }
             if ready.read_only {
                 mounted.read_only.insert(name.clone());
+            }
+            if ready.keeps_labels {
+                mounted.keep_labels.insert(name.clone());
             }
             mounted.groups.extend(ready.group);
             mounted.paths.insert(name, ready.path);

@@ -113,13 +113,15 @@ fn publish(path: &Path, access_type: &AccessType, target: &Target) -> Result<()>
         (AccessType::Mount { .. }, true, Some(staging)) => staging.as_path(),
         _ => path,
     };
-    match access_type {
-        AccessType::Block => {
-            let mut options = File::options();
-            let file = options.create(true).append(true).open(&target.path);
-            file.map(drop).map_err(failed)?;
-        }
-        AccessType::Mount { .. } => std::fs::create_dir_all(&target.path).map_err(failed)?,
+    mounts::create_mount_point(&target.path, *access_type != AccessType::Block).map_err(failed)?;
+    mounts::bind(from, &target.path, false)?;
+    // A disk got its options when it was staged.
+    if let AccessType::Mount { flags, .. } = access_type
+        && !is_disk
+        && !flags.is_empty()
+    {
+        let options = format!("remount,bind,{}", flags.join(","));
+        run("mount", &["-o", &options, text(&target.path)?])?;
     }
     mounts::bind(from, &target.path, target.read_only).map_err(Status::from)
 }
@@ -133,6 +135,8 @@ fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result
     if is_empty(disk)? {
         let fs_type = Some(fs_type).filter(|name| !name.is_empty());
         format(disk, fs_type.unwrap_or(DEFAULT_FS_TYPE))?;
+    } else if !flags.iter().any(|flag| flag == "ro") {
+        repair(disk)?;
     }
     let mut arguments = vec![disk, text(staging)?];
     let options = flags.join(",");
@@ -143,6 +147,17 @@ fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result
         arguments.extend(["-t", fs_type]);
     }
     run("mount", &arguments).map(drop)
+}
+
+/// Repairs what can be repaired without questions. As for the kubelet, only errors that remain keep the disk from being mounted.
+fn repair(disk: &str) -> Result<()> {
+    const ERRORS_REMAIN: i32 = 4;
+    match outcome("fsck", &["-a", disk]) {
+        Ok((ERRORS_REMAIN, output)) => Err(Status::internal(format!(
+            "'fsck' found errors on device {disk} but could not correct them: {output}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Whether nothing is on the disk that anybody knows, not even partitions.

@@ -8,7 +8,12 @@ use node_core::mounts::MountError;
 
 /// Mounts a tmpfs, of `limit` bytes if given, unless one is there already. True if it is new; its mode is then 1777.
 pub(super) fn mount(path: &Path, limit: Option<i64>) -> Result<bool, MountError> {
-    mount_once(path, "tmpfs", limit.map(|bytes| format!("size={bytes}")))
+    let size = limit.map(|bytes| format!("size={bytes}"));
+    let unswappable = size
+        .as_ref()
+        .map_or("noswap".into(), |size| format!("{size},noswap"));
+    // Secrets must not reach a disk through swap. Linux has the option since 6.4.
+    mount_once(path, "tmpfs", Some(unswappable)).or_else(|_| mount_once(path, "tmpfs", size))
 }
 
 /// Mounts huge pages of `size` bytes each, unless they are there already. True if they are new; their mode is then 0777.

@@ -202,9 +202,8 @@ impl Mounts<'_> {
             host_path: path.display().to_string(),
             readonly,
             recursive_read_only: recursive,
-            // What is the node's own keeps its labels.
-            selinux_relabel: volume_spec
-                .is_some_and(|v| v.host_path.is_none() && v.image.is_none()),
+            selinux_relabel: volume_spec.is_some_and(|v| v.image.is_none())
+                && !self.mounted.keep_labels.contains(&mount.name),
             propagation: propagation.into(),
             ..Default::default()
         })
@@ -223,7 +222,8 @@ impl Mounts<'_> {
                         .rev()
                         .find(|(n, _)| n == name)
                         .map(|(_, v)| v.clone());
-                    missing.set(missing.get() || found.is_none());
+                    // An empty value would give the container the whole volume.
+                    missing.set(missing.get() || found.as_ref().is_none_or(String::is_empty));
                     found
                 };
                 let expanded = expand(expression, lookup);

@@ -26,6 +26,13 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a request waits for sizes that are being counted.
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The plugins whose volumes report their own usage.
+const OF_DRIVERS: [&str; 3] = [
+    "kubernetes.io~csi",
+    "kubernetes.io~local-volume",
+    "kubernetes.io~nfs",
+];
+
 /// Files below a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Size {
@@ -125,7 +132,8 @@ fn by_driver(published: Published) -> Option<Volume> {
 pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let plugins = entries(&directory.join("volumes"));
-    let plugins = plugins.filter(|plugin| plugin.file_name() != "kubernetes.io~csi");
+    let plugins =
+        plugins.filter(|plugin| !OF_DRIVERS.iter().any(|name| plugin.file_name() == *name));
     let paths = plugins.flat_map(|plugin| entries(&plugin.path()).map(|volume| volume.path()));
     let volume = |path: PathBuf| {
         let name = path.file_name()?.to_str()?.to_owned();

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::policy::Policy;
 use super::records::Record;
 use super::volume_to_mount::VolumeToMount;
-use super::{Claims, expansion};
+use super::{Claims, LOCAL_PATH, expansion};
 use crate::driver::{AccessMode, Capabilities, Context, Driver, Target, VolumeUse};
 use crate::{Failure, OperationError, blocking, ownership, selinux};
 
@@ -274,7 +274,12 @@ impl MountOperation {
         let Some(group) = self.group() else {
             return Ok(());
         };
+        // A second pod must not take the files of a `local` volume from the group of the first.
+        let name = self.record.volume_data.unique_name();
+        let is_shared =
+            to_mount.source.driver == LOCAL_PATH && self.claims.records.is_published(&name);
         if to_mount.block
+            || is_shared
             || to_mount.read_only
             || capabilities.mount_group
             || !self

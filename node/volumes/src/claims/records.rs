@@ -106,6 +106,13 @@ impl Records {
         users.map(|((uid, _), _)| uid.clone()).collect()
     }
 
+    /// Whether any pod has the volume now.
+    pub(super) fn is_published(&self, unique_name: &str) -> bool {
+        let state = self.state.lock();
+        let mut all = state.pods.values().map(|record| &record.volume_data);
+        all.any(|data| data.published && data.unique_name() == unique_name)
+    }
+
     /// Records the current state; on disk as soon as a driver has to do with it.
     pub(super) fn put(&self, pod_uid: &str, record: Record) -> io::Result<()> {
         if record.begun {

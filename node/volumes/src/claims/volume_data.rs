@@ -43,12 +43,20 @@ pub(super) struct VolumeData {
     pub(super) staged: bool,
     /// Whether the pod has it.
     pub(super) published: bool,
+    /// Whether the pod has it at the path of the kubelet's in-tree plugin. Up to 0.3.0 `local` and `nfs` volumes had a CSI volume's path,
+    /// which they keep until their pod ends.
+    pub(super) in_tree: bool,
 }
 
 impl VolumeData {
     /// The volume's name in the status of nodes, which is unique in the cluster.
     pub(super) fn unique_name(&self) -> String {
         format!("{PLUGIN}/{}^{}", self.driver, self.handle)
+    }
+
+    /// The driver's name as a directory. The names of in-tree plugins have a slash.
+    fn escaped_driver(&self) -> String {
+        self.driver.replace('/', "~")
     }
 }
 
@@ -73,6 +81,12 @@ impl VolumePaths {
             let published = self.plugins.join("volumeDevices/publish");
             return published.join(&volume_data.spec_name).join(pod_uid);
         }
+        if volume_data.in_tree {
+            let volumes = self.pods.join(pod_uid).join("volumes");
+            return volumes
+                .join(volume_data.escaped_driver())
+                .join(&volume_data.spec_name);
+        }
         self.of_pod(pod_uid, volume_data).join("mount")
     }
 
@@ -91,6 +105,9 @@ impl VolumePaths {
     fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         let kind = if volume_data.block {
             "volumeDevices"
+        } else if volume_data.in_tree {
+            // Backup tools expect exactly one `volumes/*/NAME`.
+            "plugins"
         } else {
             "volumes"
         };
@@ -108,9 +125,7 @@ impl VolumePaths {
             return device.join("data");
         }
         let handle = hex::encode(Sha256::digest(volume_data.handle.as_bytes()));
-        // One directory also for drivers inside the agent, which have a slash in their names: else `staged` does not find it.
-        let driver = volume_data.driver.replace('/', "~");
-        self.plugins.join(driver).join(handle)
+        self.plugins.join(volume_data.escaped_driver()).join(handle)
     }
 
     pub(super) fn write_published(
@@ -134,7 +149,9 @@ impl VolumePaths {
         remove_empty(&self.target(pod_uid, volume_data))?;
         let directory = self.of_pod(pod_uid, volume_data);
         missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
-        remove_empty(&directory)
+        // Files that somebody has put beside the mount point go with the pod's directory.
+        let _ = std::fs::remove_dir(directory);
+        Ok(())
     }
 
     /// The same for a volume that is not staged any more.
@@ -156,7 +173,7 @@ impl VolumePaths {
         let mut found = Vec::new();
         for pod in entries(&self.pods) {
             let uid = pod.file_name().unwrap_or_default().to_string_lossy();
-            for kind in ["volumes", "volumeDevices"] {
+            for kind in ["plugins", "volumes", "volumeDevices"] {
                 let volumes = entries(&pod.join(kind).join(POD_PLUGIN));
                 let notes = volumes.iter().filter_map(|volume| read(volume));
                 found.extend(notes.map(|volume_data| (uid.to_string(), volume_data)));

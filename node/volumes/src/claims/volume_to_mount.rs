@@ -25,6 +25,9 @@ const PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// On PersistentVolumes: the group of their files.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 
+/// On PersistentVolumes of in-tree types: the older form of `mountOptions`, which takes precedence.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+
 /// A volume of a driver, as a pod asks for it.
 #[derive(Clone)]
 pub(super) struct VolumeToMount {
@@ -279,12 +282,14 @@ fn persistent_source(
     let step = "MountVolume.FindPluginBySpec";
     let source = source::persistent(&spec);
     let source = source.ok_or_else(|| failed(step, &spec_name, "no volume plugin matched"))?;
+    let options = annotations.get(MOUNT_OPTIONS).filter(|_| !source.is_plugin);
+    let options = options.map(|list| list.split(',').map(str::to_owned).collect());
     Ok(ResolvedVolume::Driver(Box::new(VolumeToMount {
         volume: volume.name.clone(),
         spec_name,
         source,
         block,
-        options: spec.mount_options.unwrap_or_default(),
+        options: options.or(spec.mount_options).unwrap_or_default(),
         modes: spec
             .access_modes
             .iter()

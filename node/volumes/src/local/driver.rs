@@ -1,6 +1,5 @@
 //! How pods get local volumes: CSI's node service, inside the agent.
 
-use std::fs::File;
 use std::path::Path;
 
 use async_trait::async_trait;
@@ -144,11 +143,7 @@ impl Node {
         if *access_type == AccessType::Block {
             let attached = loop_device::attach(&self.folders.path(handle)?.join(IMAGE))?;
             // Not by its number: after a restart of the machine that would be another volume's.
-            File::options()
-                .create(true)
-                .append(true)
-                .open(&target.path)
-                .map_err(failed)?;
+            mounts::create_mount_point(&target.path, false).map_err(failed)?;
             return mounts::bind(&attached.device, &target.path, false).map_err(Status::from);
         }
         let staging = target.staging.as_deref().unwrap_or(Path::new(""));
