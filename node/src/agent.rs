@@ -124,6 +124,8 @@ struct Agent {
     host_ports: Arc<HostPorts>,
     policy_gate: Arc<PolicyGate>,
     conditions: node_resources::eviction::Conditions,
+    /// What local volumes have reserved of the disk that holds pods' ephemeral storage.
+    volume_bytes: tokio::sync::watch::Sender<u64>,
     contact: Option<Contact>,
 }
 
@@ -166,6 +168,7 @@ impl Agent {
             host_ports: Arc::new(host_ports),
             policy_gate: Arc::default(),
             conditions: Default::default(),
+            volume_bytes: Default::default(),
             contact: config.self_fence.then(Contact::new),
             config,
             tasks,
@@ -230,6 +233,7 @@ impl Agent {
             runtime_features: self.runtime_features.clone(),
             conditions: self.conditions.clone(),
             devices: self.devices.capacities(),
+            volume_bytes: self.volume_bytes.subscribe(),
             registration: self.registrar.state.subscribe(),
         };
         tasks.keep_running("node-status", heartbeat, Heartbeat::run);

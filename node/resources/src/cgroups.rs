@@ -209,6 +209,11 @@ impl Cgroups {
         i64::try_from(used).ok()
     }
 
+    /// The bytes that a [`Self::path`] uses apart from the caches that the kernel can drop.
+    pub(crate) fn unreclaimable_memory(&self, path: &str) -> u64 {
+        self.tree.unreclaimable_memory(path)
+    }
+
     /// The CPUs that the kernel allows a container; None where the runtime keeps its cgroup elsewhere.
     pub(crate) fn container_cpus(&self, pod: &Pod, id: &str) -> Option<String> {
         let of_pod = self.directory("cpuset", &self.path(&Cgroup::of(pod)));

@@ -132,7 +132,18 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
         local_volumes: parts.local_volumes.clone(),
         node: agent.registrar.seen.clone(),
     });
-    tasks.supervise("volume-capacity", deps, node_volumes::publish_capacity);
+    let weak = Arc::downgrade(&pods);
+    parts.local_volumes.leave_to_pods(move || {
+        let active = weak.upgrade().map(|pods| pods.active()).unwrap_or_default();
+        let requests = active
+            .iter()
+            .map(|pod| node_core::requirements::requested(pod, "ephemeral-storage"));
+        requests.fold(0, u64::saturating_add_signed)
+    });
+    let state = (deps, agent.volume_bytes.clone());
+    tasks.supervise("volume-capacity", state, |(deps, reserved), stop| {
+        node_volumes::publish_capacity(deps, reserved, stop)
+    });
     tasks.keep_running("pod-watch", pods, Pods::run);
 }
 

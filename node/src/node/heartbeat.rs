@@ -53,6 +53,7 @@ pub(crate) struct Heartbeat {
     pub(crate) registration: watch::Receiver<Registration>,
     pub(crate) conditions: Conditions,
     pub(crate) devices: watch::Receiver<Capacities>,
+    pub(crate) volume_bytes: watch::Receiver<u64>,
 }
 
 /// What is remembered from one look to the next.
@@ -83,6 +84,7 @@ impl Heartbeat {
                     &self.config.data_dir,
                 ),
                 devices: self.devices.borrow_and_update().clone(),
+                volume_bytes: *self.volume_bytes.borrow_and_update(),
                 is_shutting_down: *shutdown.borrow_and_update(),
             };
             let node = self.registration.borrow_and_update().node();
@@ -103,6 +105,7 @@ impl Heartbeat {
                 () = self.config.health.changed_from(&problems) => {}
                 Ok(()) = self.registration.changed() => {}
                 Ok(()) = self.devices.changed() => {}
+                Ok(()) = self.volume_bytes.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = shutdown.changed() => {}
             }

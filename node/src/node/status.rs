@@ -44,6 +44,8 @@ pub(super) struct LocalState {
     /// What the data directory's filesystem is short of now.
     pub(super) disk_shortage: Option<String>,
     pub(super) devices: Capacities,
+    /// What local volumes have reserved of that filesystem.
+    pub(super) volume_bytes: u64,
     pub(super) is_shutting_down: bool,
 }
 
@@ -130,6 +132,7 @@ pub(super) fn status(
     now: Timestamp,
 ) -> NodeStatus {
     let (pods, (millis, memory, disk)) = (config.kubelet.max_pods, allocatable(machine, config));
+    let disk = disk.saturating_sub(local.volume_bytes);
     let mut allocatable = quantities(machine, pods, millis, memory, disk);
     let (millis, memory, disk) = (
         machine.cpus * 1000,

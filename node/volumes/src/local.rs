@@ -16,9 +16,10 @@ mod report;
 mod roots;
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use disk_space::DiskSpace;
 use node_core::config::AgentConfig;
@@ -87,6 +88,10 @@ struct Node {
     name: String,
     folders: Folders,
     keep: Reserved,
+    /// Whether the directory is on the file system of pods' ephemeral storage.
+    is_on_node_fs: bool,
+    /// The bytes of ephemeral storage that the node's pods request.
+    requested: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// Of the disk on which the folders are stored.
     quotas: Option<Quotas>,
     next_project: AtomicU32,
@@ -121,7 +126,7 @@ impl LocalVolumes {
         keep: &Reserved,
     ) -> Result<LocalVolumes> {
         let roots = roots::open(agent_dir, configured)?;
-        let open = |root: &PathBuf| Node::open(name, root, keep.clone()).map(Arc::new);
+        let open = |root: &PathBuf| Node::open(name, root, agent_dir, keep.clone()).map(Arc::new);
         let mut nodes = roots.iter().map(open).collect::<Result<Vec<_>>>()?;
         // Two directories of one filesystem share its project ids.
         let next = |node: &Arc<Node>| node.next_project.load(Ordering::Relaxed);
@@ -130,6 +135,13 @@ impl LocalVolumes {
         current.next_project.store(next, Ordering::Relaxed);
         let earlier = nodes.into();
         Ok(LocalVolumes { current, earlier })
+    }
+
+    /// New volumes leave pods the bytes of ephemeral storage that `requested` returns.
+    pub fn leave_to_pods(&self, requested: impl Fn() -> u64 + Send + Sync + 'static) {
+        if self.current.is_on_node_fs {
+            self.current.requested.get_or_init(|| Box::new(requested));
+        }
     }
 
     /// Makes the volume, if it is not there yet.
@@ -169,7 +181,7 @@ impl LocalVolumes {
 }
 
 impl Node {
-    fn open(name: &str, root: &Path, keep: Reserved) -> Result<Node> {
+    fn open(name: &str, root: &Path, agent_dir: &Path, keep: Reserved) -> Result<Node> {
         let folders = Folders::open(root)?;
         for (device, file) in loop_device::below(folders.root()) {
             let handle = file.parent().and_then(Path::file_name);
@@ -192,7 +204,10 @@ impl Node {
             .map_err(|e| Status::internal(format!("{}: {e}", root.display())))?;
         let all = folders.all().into_iter();
         let last = all.filter_map(|(_, volume)| volume.project).max();
+        let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
         Ok(Node {
+            is_on_node_fs: device(root) == device(agent_dir),
+            requested: OnceLock::new(),
             name: name.to_string(),
             quotas: Quotas::of(folders.root()),
             next_project: AtomicU32::new(last.map_or(FIRST_PROJECT, |last| last + 1)),
@@ -386,6 +401,19 @@ impl Node {
         image::reserve(image, bytes, |more| self.keep.admit(self.disk()?, more))
     }
 
+    /// The bytes that these volumes take from pods' ephemeral storage.
+    fn reserved_on_node_fs(&self) -> u64 {
+        match self.is_on_node_fs {
+            true => self
+                .folders
+                .all()
+                .iter()
+                .map(|(_, volume)| volume.bytes)
+                .sum(),
+            false => 0,
+        }
+    }
+
     /// The disk on which volumes are stored. What quotas promise is not free, though nothing is there yet.
     fn disk(&self) -> Result<Supply> {
         let all = self.folders.all().into_iter();
@@ -398,8 +426,11 @@ impl Node {
         let disk = DiskSpace::of(self.folders.root());
         let disk = disk.map_err(|error| Status::internal(error.to_string()))?;
         let free = disk.bytes.available;
+        let requested = self.requested.get().map_or(0, |requested| requested());
+        let allocated = self.reserved_on_node_fs().saturating_add(requested);
+        let unallocated = disk.bytes.total.saturating_sub(allocated);
         Ok(Supply {
-            free: free.saturating_sub(promised),
+            free: free.saturating_sub(promised).min(unallocated),
             all: disk.bytes.total,
         })
     }

@@ -159,18 +159,19 @@ pub(crate) fn pid_capacity() -> u64 {
 
 /// What pods may use: millicores, bytes of memory, bytes of disk.
 ///
-/// What is reserved, and what must stay free, is not for pods, as the kubelet counts.
+/// As for the kubelet, this excludes reservations, eviction thresholds, and the memory in huge pages.
 pub fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
     let reserve = Reservations::of(config, machine).total();
-    let left = |resource, all: u64, reserved: u64| {
-        let threshold = config.kubelet.eviction_hard.least(resource, all);
+    let left = |signal, all: u64, reserved: u64| {
+        let threshold = config.kubelet.eviction_hard.of(signal, all);
         all.saturating_sub(reserved).saturating_sub(threshold)
     };
     (
         (machine.cpus * 1000).saturating_sub(reserve.cpu_millis),
-        left(Resource::Memory, machine.memory_bytes, reserve.memory_bytes),
+        left(Signal::Memory, machine.memory_bytes, reserve.memory_bytes)
+            .saturating_sub(machine.huge_pages.values().sum()),
         left(
-            Resource::Disk,
+            Signal::NodeFs,
             machine.disk_bytes,
             reserve.ephemeral_storage_bytes,
         ),

@@ -78,9 +78,9 @@ impl Tree {
 
     /// In bytes: what the kernel can only get back by killing.
     pub(super) fn unreclaimable_memory(&self, path: &str) -> u64 {
-        let cache = match self.unified {
-            true => ["active_file", "inactive_file"],
-            false => ["total_active_file", "total_inactive_file"],
+        let cache: &[&str] = match self.unified {
+            true => &["active_file", "inactive_file", "slab_reclaimable"],
+            false => &["total_active_file", "total_inactive_file"],
         };
         let stat = std::fs::read_to_string(self.directory("memory", path).join("memory.stat"));
         let stat = stat.unwrap_or_default();

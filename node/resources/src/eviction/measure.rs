@@ -81,28 +81,26 @@ pub(super) fn group_of(deps: &Dependencies, pod: &Pod) -> Group {
     Group::new(&deps.cgroups, deps.cgroups.path(&Cgroup::of(pod)))
 }
 
-/// The pod's working set, or its threads. A pod without a cgroup uses nothing.
+/// The pod's memory without its page cache, or its threads. A pod without a cgroup uses nothing.
 pub(super) fn in_cgroup(deps: &Dependencies, pod: Arc<Pod>, resource: Resource) -> Candidate {
     let group = group_of(deps, &pod);
     let used = match resource {
-        Resource::Memory => group.memory().map(|memory| memory.working_set),
+        Resource::Memory => Some(deps.cgroups.unreclaimable_memory(&group.path)),
         _ => group.threads().map(|(threads, _)| threads),
     };
     Candidate::new(pod, used.unwrap_or(0))
 }
 
-/// Adds the working sets of the pod's containers.
+/// Adds the memory of the pod's containers.
 pub(super) async fn add_container_memory(deps: &Dependencies, candidate: &mut Candidate) {
     let selector = [(labels::POD_UID, spec::uid(&candidate.pod))];
     let listed = timeout(NAMES_TIMEOUT, deps.cri.list_containers(&selector)).await;
     let group = group_of(deps, &candidate.pod);
     for container in listed.into_iter().flatten().flatten() {
-        if let Some(name) = container.labels.get(labels::CONTAINER_NAME)
-            && let Some(memory) = group.container(&container.id).memory()
-        {
-            candidate
-                .containers
-                .insert(name.clone(), memory.working_set);
+        if let Some(name) = container.labels.get(labels::CONTAINER_NAME) {
+            let path = group.container(&container.id).path;
+            let used = deps.cgroups.unreclaimable_memory(&path);
+            *candidate.containers.entry(name.clone()).or_default() += used;
         }
     }
 }

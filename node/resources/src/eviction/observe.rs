@@ -14,7 +14,7 @@ use crate::cgroups::Cgroup;
 use crate::eviction::Dependencies;
 use crate::host;
 use crate::host::HostMemory;
-use crate::stats::group::{Group, Memory};
+use crate::stats::group::Group;
 
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -65,6 +65,13 @@ impl Observer {
                 all: usage.total,
             })
         };
+        // As in the machine's `MemAvailable`, page cache counts as free.
+        let memory = |group: &Group, limit: Option<u64>| {
+            Some(left(
+                limit?,
+                self.deps.cgroups.unreclaimable_memory(&group.path),
+            ))
+        };
         match signal {
             Signal::Memory => {
                 let ([root, _], machine) = (self.groups(), HostMemory::read());
@@ -75,10 +82,8 @@ impl Observer {
                 scarcest([Some(machine), memory(&root, host::memory_limit())])
             }
             Signal::AllocatableMemory => {
-                let Memory {
-                    limit, working_set, ..
-                } = self.groups()[1].memory()?;
-                Some(left(limit?, working_set))
+                let [_, pods] = self.groups();
+                memory(&pods, pods.memory()?.limit)
             }
             Signal::NodeFs | Signal::ImageFs => disk(|disk| disk.bytes),
             Signal::NodeFsInodes | Signal::ImageFsInodes => disk(|disk| disk.inodes),
@@ -97,10 +102,6 @@ impl Observer {
 fn left(all: u64, used: u64) -> Supply {
     let free = all.saturating_sub(used);
     Supply { free, all }
-}
-
-fn memory(group: &Group, limit: Option<u64>) -> Option<Supply> {
-    Some(left(limit?, group.memory()?.working_set))
 }
 
 /// Of nested limits, the one that is reached first.

@@ -8,9 +8,9 @@ use tonic::Status;
 use crate::driver::Result;
 
 const MIB: u64 = 1 << 20;
-/// What volumes leave free above the mark at which the node reports DiskPressure, unless the mark itself is lower: the next image
-/// or log line must not take the node there.
-const MAX_HEADROOM_BYTES: u64 = 2 << 30;
+/// Above the eviction threshold, volumes leave twice that threshold free, up to this limit. By default they then stop where the
+/// collection of images begins, and a large pull evicts nobody.
+const MAX_HEADROOM_BYTES: u64 = 20 << 30;
 
 /// What volumes must leave alone.
 #[derive(Debug, Clone, Default)]
@@ -24,7 +24,7 @@ impl Reserved {
     /// Bytes that new volumes may still take, in whole MiB.
     pub(super) fn capacity(&self, disk: Supply) -> u64 {
         let pressure = self.eviction.least(Resource::Disk, disk.all);
-        let keep = pressure + pressure.min(MAX_HEADROOM_BYTES) + self.system;
+        let keep = pressure + pressure.saturating_mul(2).min(MAX_HEADROOM_BYTES) + self.system;
         disk.free.saturating_sub(keep) / MIB * MIB
     }
 
@@ -74,11 +74,12 @@ mod tests {
             let capacity = Reserved { eviction, system }.capacity(Supply { free, all });
             assert_eq!(capacity, expect, "{free} of {all}");
         };
-        check(20 * GIB, 10 * GIB, 0, 8 * GIB);
-        check(200 * GIB, 100 * GIB, 0, 88 * GIB);
-        check(200 * GIB, 100 * GIB, 5 * GIB, 83 * GIB);
-        check(200 * GIB, 12 * GIB, 0, 0);
-        check(200 * GIB, 12 * GIB + MIB + 1, 0, MIB);
+        check(20 * GIB, 10 * GIB, 0, 7 * GIB);
+        check(200 * GIB, 100 * GIB, 0, 70 * GIB);
+        check(200 * GIB, 100 * GIB, 5 * GIB, 65 * GIB);
+        check(2000 * GIB, 200 * GIB, 0, 80 * GIB);
+        check(200 * GIB, 30 * GIB, 0, 0);
+        check(200 * GIB, 30 * GIB + MIB + 1, 0, MIB);
     }
 
     #[test]
@@ -92,12 +93,12 @@ mod tests {
             eviction,
             system: 0,
         };
-        assert!(keep.admit(disk, 8 * GIB).is_ok());
+        assert!(keep.admit(disk, 7 * GIB).is_ok());
         let refused = keep.admit(disk, 9 * GIB).expect_err("too much");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(
             refused.message(),
-            "not enough free storage on this node: 9Gi are needed, 8Gi are left for volumes"
+            "not enough free storage on this node: 9Gi are needed, 7Gi are left for volumes"
         );
     }
 

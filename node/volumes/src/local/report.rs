@@ -48,15 +48,20 @@ struct CapacityReport {
     used: String,
 }
 
-/// Keeps the annotations true until `stop`.
-pub async fn publish_capacity(deps: std::sync::Arc<Dependencies>, stop: CancellationToken) {
+/// Keeps the annotations true until `stop`, and sends to `reserved` the bytes that volumes take from pods' ephemeral storage.
+pub async fn publish_capacity(
+    deps: std::sync::Arc<Dependencies>,
+    reserved: watch::Sender<u64>,
+    stop: CancellationToken,
+) {
     let volumes = deps.local_volumes.clone();
     let nodes: Api<NodeObject> = Api::all(deps.client.clone());
     let mut own = deps.node.subscribe();
     let work = async {
         loop {
             let reported = CapacityReport::read(deps.node.borrow().metadata.annotations.as_ref());
-            let now = volumes.report().await;
+            let (now, bytes) = volumes.report().await;
+            reserved.send_if_modified(|known| std::mem::replace(known, bytes) != bytes);
             if now.is_significant(reported.as_ref()) {
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
                 let used = Some(&now.used).filter(|names| !names.is_empty());
@@ -83,9 +88,13 @@ pub async fn publish_capacity(deps: std::sync::Arc<Dependencies>, stop: Cancella
 }
 
 impl LocalVolumes {
-    async fn report(&self) -> CapacityReport {
+    async fn report(&self) -> (CapacityReport, u64) {
         let all = self.clone();
-        let report = tokio::task::spawn_blocking(move || all.current.report(&all.earlier));
+        let report = tokio::task::spawn_blocking(move || {
+            let nodes = all.earlier.iter().chain([&all.current]);
+            let reserved = nodes.map(|node| node.reserved_on_node_fs()).sum();
+            (all.current.report(&all.earlier), reserved)
+        });
         report.await.unwrap_or_default()
     }
 }
