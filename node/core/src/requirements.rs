@@ -4,6 +4,7 @@
 
 mod qos;
 mod sums;
+mod swap;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub use qos::{oom_score_adj, qos_class};
 pub use sums::{
     Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested,
 };
+pub use swap::Swap;
 
 /// Length of a CFS period, in microseconds.
 pub const CPU_PERIOD_US: i64 = 100_000;

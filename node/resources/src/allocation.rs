@@ -69,6 +69,7 @@ pub struct Allocations {
     pods_dir: PathBuf,
     capacity: Amount,
     pub cpu_manager: CpuManager,
+    swap: node_core::requirements::Swap,
     state: Mutex<State>,
 }
 
@@ -79,8 +80,14 @@ impl Allocations {
             pods_dir,
             capacity,
             cpu_manager,
+            swap: node_core::requirements::Swap::default(),
             state: Mutex::default(),
         }
+    }
+
+    /// The same on a node whose pods may swap.
+    pub fn with_swap(self, swap: node_core::requirements::Swap) -> Allocations {
+        Allocations { swap, ..self }
     }
 
     /// Takes in a pod: with what it had before the agent's restart, else with what it asks for.
@@ -239,7 +246,10 @@ impl Allocations {
             return;
         };
         let allocated = with(&entry.pod, &entry.allocation.allocated);
-        let fits = if let Some(why) = self.cpu_manager.forbids_resize(&allocated, &entry.pod) {
+        let forbidden = self.swap.forbids_resize(&allocated, &entry.pod);
+        let forbidden =
+            forbidden.or_else(|| self.cpu_manager.forbids_resize(&allocated, &entry.pod));
+        let fits = if let Some(why) = forbidden {
             Err(waiting("Infeasible", why))
         } else if complete {
             fits(

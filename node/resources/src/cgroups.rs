@@ -25,7 +25,7 @@ use std::time::Instant;
 use component_metrics::{Component, DEFAULT_BUCKETS, HistogramVec};
 use k8s_openapi::api::core::v1::Pod;
 use node_core::config::AgentConfig;
-use node_core::requirements::{PodResources, pod_resources};
+use node_core::requirements::{PodResources, Swap, pod_resources};
 use node_core::spec;
 use node_runtime::container_runtime::Runtime;
 use tokio::sync::{Mutex, Notify};
@@ -74,6 +74,7 @@ pub struct Cgroups {
     follows_runtime: bool,
     settings: Settings,
     cpu_manager: CpuManager,
+    swap: Swap,
     /// Held while limits are set.
     writing: Arc<Mutex<()>>,
     requests_changed: Arc<Notify>,
@@ -82,6 +83,22 @@ pub struct Cgroups {
 /// The limit of processes on the whole node, if that runs in a container.
 pub(crate) fn root_pid_limit() -> Option<u64> {
     Tree::detect().read("/", Limit::Pids(None))
+}
+
+fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
+    if !config.kubelet.limited_swap {
+        return Swap::default();
+    }
+    if !Tree::detect().unified || machine.swap_bytes == 0 {
+        tracing::warn!(
+            "LimitedSwap has no effect: it needs cgroup v2, and swap that is on when the agent starts"
+        );
+        return Swap::default();
+    }
+    Swap {
+        swap_bytes: machine.swap_bytes,
+        memory_bytes: machine.memory_bytes,
+    }
 }
 
 impl Cgroups {
@@ -93,6 +110,7 @@ impl Cgroups {
             follows_runtime: false,
             settings: Settings::default(),
             cpu_manager: CpuManager::default(),
+            swap: Swap::default(),
             writing: Arc::default(),
             requests_changed: Arc::default(),
         }
@@ -108,6 +126,7 @@ impl Cgroups {
             follows_runtime: own != Some(driver),
             settings: Settings::new(&config.kubelet, Reserve::capacity(machine), reservations),
             cpu_manager: CpuManager::open(config, reservations.total().cpu_millis),
+            swap: swap_for_pods(config, machine),
             ..Cgroups::detect(driver)
         };
         tracing::info!(
@@ -135,6 +154,10 @@ impl Cgroups {
 
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    pub fn swap(&self) -> Swap {
+        self.swap
     }
 
     pub fn cpu_manager(&self) -> &CpuManager {

@@ -14,6 +14,7 @@ pub struct Machine {
     pub cpus: u64,
     /// In a container, no more than its limit.
     pub memory_bytes: u64,
+    pub swap_bytes: u64,
     pub disk_bytes: u64,
     /// Bytes of huge pages, by page size as Kubernetes names it: `2Mi`.
     pub huge_pages: BTreeMap<String, u64>,
@@ -43,6 +44,7 @@ impl Machine {
         Machine {
             cpus: crate::cpu_manager::usable_cpus().len() as u64,
             memory_bytes: host::memory_limit().unwrap_or_else(|| HostMemory::read().total),
+            swap_bytes: HostMemory::read().swap_total,
             disk_bytes: disk.map_or(0, |d| d.bytes.total),
             huge_pages: huge_pages(),
             machine_id: machine_id

@@ -73,7 +73,9 @@ impl Parts {
             volumes: Arc::new(volumes),
             local_volumes,
             cgroups,
-            allocations: Arc::new(Allocations::new(pods_dir, capacity, cpu_manager)),
+            allocations: Arc::new(
+                Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap()),
+            ),
             pull_records: Arc::new(PullRecords::open(&pulls, &runtime.cri).await),
             tunnel_targets: Arc::default(),
             facts: NodeFacts {

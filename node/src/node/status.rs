@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff;
@@ -234,7 +234,9 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         operating_system: "linux".into(),
         os_image: machine.os_image.clone(),
         system_uuid: machine.system_uuid.clone(),
-        ..Default::default()
+        swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus {
+            capacity: i64::try_from(machine.swap_bytes).ok(),
+        }),
     }
 }
 

@@ -23,6 +23,7 @@ const POLICIES: [(&str, CpuManagerPolicy); 2] = [
     ("none", CpuManagerPolicy::None),
     ("static", CpuManagerPolicy::Static),
 ];
+const SWAP: [(&str, bool); 3] = [("NoSwap", false), ("LimitedSwap", true), ("", false)];
 const PROVIDERS: [(&str, bool); 2] = [("external", true), ("", false)];
 
 /// The setting at this place of `Settings`, with the function that parses it and the one that prints it.
@@ -144,6 +145,8 @@ const RESOURCES: &[Row] = &[
         "How often the static policy checks the CPUs of running containers"),
     row(same("cpuCFSQuota", "cpu-cfs-quota"), Switch, "BOOL", at!(config.cpu_cfs_quota, switch, plain),
         "Enforce the CPU limits of containers [default: true]"),
+    row(["memorySwap.swapBehavior", "", "swap-behavior"], Text, "BEHAVIOR", at!(config.limited_swap, |t| choice(t, &SWAP), |v| choice_text(v, &SWAP)),
+        "`LimitedSwap` lets containers of Burstable pods use swap in proportion to their memory requests; needs cgroup v2"),
     row(same("reservedSystemCPUs", "reserved-cpus"), Text, "CPUS", at!(config.reserved_system_cpus, cpus, joined),
         "CPUs for the system, e.g. 0-1; replaces the CPU of --system-reserved and --kube-reserved"),
 ];

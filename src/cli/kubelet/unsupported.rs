@@ -134,7 +134,6 @@ pub(super) static ROWS: &[Row] = &[
     only("topologyManagerPolicy", "topology-manager-policy", NONE, NUMA),
     only("topologyManagerScope", "topology-manager-scope", &["container", "pod"], NUMA),
     only("topologyManagerPolicyOptions", "topology-manager-policy-options", &[], NUMA),
-    only("memorySwap.swapBehavior", "", &["NoSwap"], "pods get no share of swap; remove it"),
     needless("memoryThrottlingFactor", "", MEMORY_QOS),
     only("memoryReservationPolicy", "", NONE, MEMORY_QOS),
     only("qosReserved", "qos-reserved", &[], "use --system-reserved and the pods' requests"),

@@ -97,6 +97,8 @@ pub struct KubeletConfig {
     pub pod_pids_limit: Option<i64>,
     /// Whether CPU limits are enforced.
     pub cpu_cfs_quota: bool,
+    /// Whether `memorySwap.swapBehavior` is `LimitedSwap`.
+    pub limited_swap: bool,
     /// None: what suits the machine and the runtime.
     pub cgroup_driver: Option<CgroupDriver>,
     pub cpu_manager_policy: CpuManagerPolicy,
@@ -141,6 +143,7 @@ impl Default for KubeletConfig {
             enforce_node_allocatable: vec!["pods".into()],
             pod_pids_limit: None,
             cpu_cfs_quota: true,
+            limited_swap: false,
             cgroup_driver: None,
             cpu_manager_policy: CpuManagerPolicy::None,
             cpu_manager_policy_options: CpuManagerPolicyOptions::default(),

@@ -26,6 +26,7 @@ pub struct Kernel {
     pub unified: bool,
     /// Whether swap can be limited.
     pub(crate) counts_swap: bool,
+    pub swap: requirements::Swap,
     /// Sizes of huge pages, in bytes.
     pub huge_pages: Vec<u64>,
     /// `--cpu-cfs-quota=false`.
@@ -58,6 +59,7 @@ impl Kernel {
             may_lower_oom_score: may_lower_oom_score(),
             unified,
             counts_swap: swap,
+            swap: cgroups.swap(),
             huge_pages: sizes
                 .into_iter()
                 .flatten()
@@ -106,7 +108,7 @@ pub(crate) fn linux_resources(
             score.max(0)
         },
         hugepage_limits: huge_pages(kernel, limit),
-        unified: unified(kernel),
+        unified: unified(kernel, kernel.swap.limit(pod, container)),
         ..Default::default()
     };
     let cpus = kernel.cpu_manager.cpus(spec::uid(pod), &container.name);
@@ -121,10 +123,10 @@ pub(crate) fn linux_resources(
     found
 }
 
-/// A container that runs out of memory ends as a whole, and no container swaps.
-fn unified(kernel: &Kernel) -> HashMap<String, String> {
-    let group = kernel.unified.then_some(("memory.oom.group", "1"));
-    let swap = (kernel.unified && kernel.counts_swap).then_some(("memory.swap.max", "0"));
+/// A container that runs out of memory ends as a whole.
+fn unified(kernel: &Kernel, swap_bytes: u64) -> HashMap<String, String> {
+    let group = kernel.unified.then_some(("memory.oom.group", 1));
+    let swap = (kernel.unified && kernel.counts_swap).then_some(("memory.swap.max", swap_bytes));
     let both = group.into_iter().chain(swap);
     both.map(|(k, v)| (k.to_string(), v.to_string())).collect()
 }

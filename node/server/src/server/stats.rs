@@ -157,12 +157,14 @@ impl Summary<'_> {
             .map(|(container, logs)| self.container(pod, container, *logs))
             .collect();
         let rate = self.now.rate(self.before, &pod.uid, pod.created_at);
+        let memory = pod.group.memory();
         let mut json = json!({
             "podRef": {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid},
             "startTime": since_epoch(pod.created_at),
             "containers": containers,
             "cpu": self.cpu(self.now.counters.get(&pod.uid).copied(), rate),
-            "memory": self.memory(pod.group.memory()),
+            "swap": self.swap(memory.as_ref()),
+            "memory": self.memory(memory),
         });
         if !self.brief {
             let volumes = self.usage.volumes(pod);
@@ -194,11 +196,13 @@ impl Summary<'_> {
         let rate = self
             .now
             .rate(self.before, &container.id, container.created_at);
+        let memory = self.usage.memory(pod, container);
         let mut json = json!({
             "name": container.name,
             "startTime": since_epoch(container.created_at),
             "cpu": self.cpu(time, rate),
-            "memory": self.memory(self.usage.memory(pod, container)),
+            "swap": self.swap(memory.as_ref()),
+            "memory": self.memory(memory),
         });
         if !self.brief {
             json["rootfs"] = self.filesystem(self.usage.written(container));
@@ -206,6 +210,15 @@ impl Summary<'_> {
             self.pressures(&mut json, &pod.group.container(&container.id));
         }
         json
+    }
+
+    fn swap(&self, memory: Option<&Memory>) -> Option<Value> {
+        let memory = memory?;
+        let mut json = json!({"time": self.time, "swapUsageBytes": memory.swap});
+        if let Some(limit) = memory.swap_limit {
+            json["swapAvailableBytes"] = limit.saturating_sub(memory.swap).into();
+        }
+        Some(json)
     }
 
     /// A volume has a filesystem of its own, or shares that of the node.

@@ -22,7 +22,7 @@ struct ContainerUsage<'a> {
     memory: Option<Memory>,
 }
 
-const CONTAINERS: [(&str, Kind, &str, Sampler); 4] = [
+const CONTAINERS: [(&str, Kind, &str, Sampler); 5] = [
     (
         "container_start_time_seconds",
         Kind::Gauge,
@@ -46,6 +46,12 @@ const CONTAINERS: [(&str, Kind, &str, Sampler); 4] = [
         Kind::Gauge,
         "[ALPHA] Current amount of the container swap usage in bytes. Reported only on non-windows systems",
         |m| m.memory.as_ref().map(|m| count(m.swap)),
+    ),
+    (
+        "container_swap_limit_bytes",
+        Kind::Gauge,
+        "[ALPHA] The most swap that the container may use, in bytes",
+        |m| m.memory.as_ref()?.swap_limit.map(count),
     ),
 ];
 
@@ -116,8 +122,9 @@ fn containers(text: &mut Page, usage: &Usage, at: Option<i64>) {
 fn pods(text: &mut Page, usage: &Usage, at: Option<i64>) {
     let time = |pod: &Pod| pod.group.cpu_time().map(seconds);
     let memory = |pod: &Pod| pod.group.memory().map(|m| count(m.working_set));
+    let swap = |pod: &Pod| pod.group.memory().map(|m| count(m.swap));
     type Value<'a> = &'a dyn Fn(&Pod) -> Option<f64>;
-    let families: [(&str, Kind, &str, Value<'_>); 2] = [
+    let families: [(&str, Kind, &str, Value<'_>); 3] = [
         (
             "pod_cpu_usage_seconds_total",
             Kind::Counter,
@@ -129,6 +136,12 @@ fn pods(text: &mut Page, usage: &Usage, at: Option<i64>) {
             Kind::Gauge,
             "[STABLE] Current working set of the pod in bytes",
             &memory,
+        ),
+        (
+            "pod_swap_usage_bytes",
+            Kind::Gauge,
+            "[ALPHA] The swap that the pod uses, in bytes",
+            &swap,
         ),
     ];
     for (name, kind, help, value) in families {
