@@ -1,13 +1,17 @@
-//! Keeps containers' logs from filling the disk: a log that is too long is rotated, the runtime opens a new one, old ones are deleted.
+//! Keeps containers' logs from filling the disk: a log that is too long is rotated, the runtime opens a new one, old ones are
+//! compressed and then deleted.
 //!
 //! CRI leaves this to the agent. Sizes are polled at the kubelet's interval; a watch on every log would cost more than it saves.
 //!
 //! Upstream: `pkg/kubelet/logs`.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use k8s_cri::v1::{Container, ContainerState};
 use k8s_openapi::jiff::Timestamp;
 use node_core::config::KubeletConfig;
@@ -46,11 +50,16 @@ async fn run(cri: Cri, limits: Limits) {
             .iter()
             .filter(|c| c.state() == ContainerState::ContainerRunning);
         for (container, path) in running.filter_map(|c| log_path(c).map(|p| (c, p))) {
-            let length = tokio::fs::metadata(&path).await.map_or(0, |m| m.len());
-            if length <= limits.bytes {
-                continue;
-            }
-            if let Err(error) = rotate(&cri, &container.id, &path, limits.files).await {
+            let outcome = match tokio::fs::metadata(&path).await {
+                Ok(log) if log.len() >= limits.bytes => {
+                    rotate(&cri, &container.id, &path, limits.files).await
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                    recreate(&cri, &container.id, &path).await
+                }
+                _ => Ok(()),
+            };
+            if let Err(error) = outcome {
                 tracing::warn!(%error, path = %path.display(), "failed to rotate a container log");
             }
         }
@@ -79,11 +88,21 @@ enum RotateError {
     Rename(#[source] std::io::Error),
     #[error("the runtime failed to reopen the log: {}", .0.message())]
     Reopen(tonic::Status),
-    #[error("failed to remove old logs: {0}")]
+    #[error("failed to remove or compress old logs: {0}")]
     RemoveOld(#[source] std::io::Error),
 }
 
+/// Somebody has deleted the log, perhaps with its directory. The runtime would write on to the deleted file, without any limit.
+async fn recreate(cri: &Cri, id: &str, path: &Path) -> Result<(), RotateError> {
+    // If this fails, the runtime's error says why.
+    let _ = tokio::fs::create_dir_all(path.parent().unwrap_or(path)).await;
+    cri.reopen_log(id).await.map_err(RotateError::Reopen)
+}
+
 async fn rotate(cri: &Cri, id: &str, path: &Path, files: usize) -> Result<(), RotateError> {
+    // First, so that a full disk has space for the new log.
+    let log = path.to_owned();
+    let pruned = tokio::task::spawn_blocking(move || prune(&log, files)).await;
     let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let aside = PathBuf::from(format!("{}.{stamp}", path.display()));
     tokio::fs::rename(path, &aside)
@@ -96,16 +115,39 @@ async fn rotate(cri: &Cri, id: &str, path: &Path, files: usize) -> Result<(), Ro
             .map_err(RotateError::Rename)?;
         return Err(RotateError::Reopen(status));
     }
-    for old in surplus(path, files).map_err(RotateError::RemoveOld)? {
-        tokio::fs::remove_file(old)
-            .await
-            .map_err(RotateError::RemoveOld)?;
-    }
-    Ok(())
+    pruned
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(RotateError::RemoveOld)
 }
 
-/// Logs rotated beyond those that are kept.
-fn surplus(path: &Path, files: usize) -> std::io::Result<Vec<PathBuf>> {
+/// Before a rotation: deletes the oldest logs, so that `files` are left afterwards, and compresses the others.
+fn prune(path: &Path, files: usize) -> std::io::Result<()> {
+    let rotated = rotated(path)?;
+    let (surplus, kept) = rotated.split_at(rotated.len().saturating_sub(files.saturating_sub(2)));
+    surplus.iter().try_for_each(std::fs::remove_file)?;
+    let mut plain = kept
+        .iter()
+        .filter(|log| log.extension().is_none_or(|e| e != "gz"));
+    plain.try_for_each(|log| compress(log))
+}
+
+fn compress(log: &Path) -> std::io::Result<()> {
+    // One name for all logs of the directory, so that a crash leaves at most one such file.
+    let draft = log.with_file_name(".compressing");
+    let write = || {
+        let (mut input, output) = (File::open(log)?, File::create(&draft)?);
+        output.set_permissions(input.metadata()?.permissions())?;
+        let mut output = GzEncoder::new(output, Compression::fast());
+        std::io::copy(&mut input, &mut output)?;
+        output.finish()
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(&draft)))?;
+    std::fs::rename(draft, format!("{}.gz", log.display()))?;
+    std::fs::remove_file(log)
+}
+
+/// The rotated files of a log, the oldest first.
+fn rotated(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(Vec::new());
     };
@@ -115,8 +157,7 @@ fn surplus(path: &Path, files: usize) -> std::io::Result<Vec<PathBuf>> {
     let mut found: Vec<PathBuf> = ours.map(|e| e.path()).collect();
     // The stamp in the name sorts by time.
     found.sort();
-    let keep = files.saturating_sub(1);
-    Ok(found[..found.len().saturating_sub(keep)].to_vec())
+    Ok(found)
 }
 
 #[cfg(test)]
@@ -132,11 +173,9 @@ mod tests {
                 .expect("written");
         }
         std::fs::write(dir.path().join("10.log.20240101-000000"), "").expect("written");
-        let names: Vec<String> = surplus(&path, 5)
-            .expect("listed")
-            .iter()
-            .filter_map(|p| p.extension().map(|e| e.to_string_lossy().into_owned()))
-            .collect();
-        assert_eq!(names, ["20240101-000000", "20240102-000000"]);
+        prune(&path, 4).expect("pruned");
+        let kept = [5, 6].map(|day| dir.path().join(format!("0.log.2024010{day}-000000.gz")));
+        assert_eq!(rotated(&path).expect("listed"), kept);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 3);
     }
 }
