@@ -13,6 +13,7 @@ command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v pgrep >/dev/null || packages+=(procps)
 command -v chromium-headless-shell >/dev/null || packages+=(chromium-headless-shell)
 command -v xz >/dev/null || packages+=(xz-utils)
+for compressor in bzip2 lz4 zstd; do command -v "$compressor" >/dev/null || packages+=("$compressor"); done
 command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)
 [ -e $DEBIAN_KEYS ] || packages+=(debian-archive-keyring)
 # A container that runs the tests may lack what ext4 needs to grow in use.

@@ -124,8 +124,10 @@ impl Runtime {
         }
         let fix = "check that the disk has free space, and that containerd's ctr is installed";
         let check = self.health.check("runtime-images", fix);
+        let fix = "replace or remove the file, or free some space if the disk is full";
+        let archives_check = self.health.check("image-archives", fix);
         self.spawn(tasks, stop, "image-import", move |cri| {
-            images::watch(images.clone(), cri, check.clone())
+            images::watch(images.clone(), cri, check.clone(), archives_check.clone())
         });
     }
 

@@ -9,6 +9,7 @@
 
 mod archive;
 mod credential_provider;
+mod decompress;
 mod importer;
 pub(crate) mod keyring;
 mod layers;
@@ -60,6 +61,8 @@ pub enum ImageError {
         #[source]
         source: ContainerdError,
     },
+    #[error("{0} has no image with a name: save the images by their tags")]
+    NoImages(String),
     #[error("containerd: {}", .0.message())]
     Api(#[from] tonic::Status),
     /// The processor has no built-in pause program.

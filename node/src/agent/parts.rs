@@ -72,10 +72,10 @@ impl Parts {
         Ok(Parts {
             volumes: Arc::new(volumes),
             local_volumes,
-            cgroups,
             allocations: Arc::new(
                 Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap()),
             ),
+            cgroups,
             pull_records: Arc::new(PullRecords::open(&pulls, &runtime.cri).await),
             tunnel_targets: Arc::default(),
             facts: NodeFacts {

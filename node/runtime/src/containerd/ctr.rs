@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::Stdio;
 
 use node_io::truncate;
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::config::{SOCKET, installed};
@@ -32,28 +31,29 @@ pub fn client_environment(agent_dir: &Path) -> Option<Vec<(&'static str, OsStrin
 }
 
 /// What `ctr` printed. It is killed when the future is dropped.
-pub async fn ctr(
+pub async fn ctr(socket: &Path, arguments: &[&str]) -> Result<String, ContainerdError> {
+    ctr_with_input(socket, arguments, Stdio::null()).await
+}
+
+/// The same with a standard input.
+pub async fn ctr_with_input(
     socket: &Path,
     arguments: &[&str],
-    stdin: &[u8],
+    stdin: Stdio,
 ) -> Result<String, ContainerdError> {
     let program = installed("ctr", "containerd")?;
     let cannot_run = || ContainerdError::file("cannot run", &program);
-    let mut child = Command::new(&program)
+    let child = Command::new(&program)
         .arg("--address")
         .arg(socket)
         .args(["--namespace", NAMESPACE])
         .args(arguments)
-        .stdin(Stdio::piped())
+        .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .map_err(cannot_run())?;
-    if let Some(mut input) = child.stdin.take() {
-        // When ctr exits early, its own error says more than a broken pipe.
-        let _ = input.write_all(stdin).await;
-    }
     let output = child.wait_with_output().await.map_err(cannot_run())?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -330,7 +330,7 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
     assert_eq!(state().await, before);
 
     let remove = ["images", "remove", "--sync", PAUSE_IMAGE, IMAGE];
-    ctr(&agent.socket(), &remove, &[]).await.expect("removed");
+    ctr(&agent.socket(), &remove).await.expect("removed");
     agent.until_image(PAUSE_IMAGE).await;
     agent.until_image(IMAGE).await;
     agent
@@ -386,9 +386,7 @@ async fn lose_containers(agent_dir: PathBuf) {
     let config = sandbox_config("three", &agent_dir);
     let third = create(&agent.cri, &pod.sandbox, config, web("three")).await;
     let behind_cri = ["tasks", "start", "--detach", "--null-io", &third];
-    ctr(&agent.socket(), &behind_cri, &[])
-        .await
-        .expect("a task");
+    ctr(&agent.socket(), &behind_cri).await.expect("a task");
     agent.cri.remove_container(&third).await.expect("removed");
     assert_eq!(api.live_tasks().await.expect("tasks"), live);
     remove(&agent.cri, &[pod]).await;

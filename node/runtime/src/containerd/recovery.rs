@@ -77,7 +77,7 @@ fn has_leaked_task(removal: &Status) -> bool {
 
 /// Kills and deletes a container's task, if it has one. If the task stays, the container's removal says so.
 async fn delete_task(socket: &Path, id: &str) {
-    if let Err(error) = ctr(socket, &["tasks", "delete", "--force", id], &[]).await {
+    if let Err(error) = ctr(socket, &["tasks", "delete", "--force", id]).await {
         tracing::debug!(id, %error, "failed to delete a container's task");
     }
 }
@@ -87,7 +87,7 @@ pub(super) async fn remove(socket: &Path, ids: &[String]) -> Result<(), Containe
     for id in ids {
         tracing::warn!(id, "removing a container that containerd cannot load");
         delete_task(socket, id).await;
-        ctr(socket, &["containers", "delete", id], &[]).await?;
+        ctr(socket, &["containers", "delete", id]).await?;
     }
     Ok(())
 }

@@ -3,20 +3,29 @@
 //! It must not know when to import.
 
 use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Cursor, Read};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::layers::Layers;
 use super::record::{Record, Stamp};
-use super::{ImageError, ImagesConfig, archive, pause};
-use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr};
+use super::{ImageError, ImagesConfig, archive, decompress, pause};
+use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr, ctr_with_input};
 
 /// File name endings of archives that are imported.
-const EXTENSIONS: [&str; 3] = [".tar", ".tar.gz", ".tgz"];
+const EXTENSIONS: [&str; 8] = [
+    ".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.lz4", ".tar.bz2", ".tbz",
+];
 /// An archive that changed within this time may still be being written.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// A file with another name may be a download that is renamed when it is complete.
+const DOWNLOAD_TIME: Duration = Duration::from_secs(10);
+/// The capacity of a pipe.
+const BUFFER_BYTES: usize = 64 << 10;
 const FIRST_RETRY: Duration = Duration::from_secs(4);
 /// The longest wait after a failure of the node, such as a full disk.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
@@ -30,6 +39,7 @@ struct Failure {
     stamp: Stamp,
     delay: Duration,
     retry_at: Instant,
+    error: ImageError,
 }
 
 pub(super) struct Importer {
@@ -66,7 +76,7 @@ impl Importer {
             pause::program_for(arch).ok_or_else(|| ImageError::Architecture(arch.to_owned()))?;
         let bytes = archive::pause_archive(PAUSE_IMAGE, &program)
             .map_err(|source| ImageError::file("cannot build", Path::new(PAUSE_IMAGE), source))?;
-        self.import(PAUSE_IMAGE, "-", &bytes).await.map(drop)
+        self.import(PAUSE_IMAGE, Cursor::new(bytes)).await.map(drop)
     }
 
     /// Imports the archives that are new or have changed, or whose images are not all `present`. One that fails does not hold up
@@ -95,7 +105,7 @@ impl Importer {
                 continue;
             }
             let last_delay = failure.map(|f| f.delay);
-            match self.import(&name, &path.to_string_lossy(), &[]).await {
+            match self.import_file(&name, &path).await {
                 Ok(images) => {
                     layers.sync().await;
                     self.failures.remove(&name);
@@ -113,6 +123,7 @@ impl Importer {
                         stamp,
                         delay,
                         retry_at,
+                        error,
                     };
                     self.failures.insert(name, failure);
                 }
@@ -120,24 +131,73 @@ impl Importer {
         }
     }
 
-    /// The names of the images in the archive.
+    /// Why files of the folder are not imported, a sentence for each.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.config.archives())
+            .into_iter()
+            .flatten()
+            .flatten();
+        let problem = |entry: std::fs::DirEntry| {
+            let (name, path) = (
+                entry.file_name().to_string_lossy().into_owned(),
+                entry.path(),
+            );
+            match Stamp::of(&path) {
+                _ if name.starts_with('.') || path.is_dir() => None,
+                Err(error) => path.is_symlink().then(|| error.to_string()),
+                Ok(_) if is_archive(&name) => Some(self.failures.get(&name)?.error.to_string()),
+                Ok(stamp) if stamp.is_younger_than(DOWNLOAD_TIME) => None,
+                Ok(_) => Some(format!(
+                    "{name} is not imported, since its name ends in none of {}",
+                    EXTENSIONS.join(", ")
+                )),
+            }
+        };
+        let mut problems: Vec<String> = entries.filter_map(problem).collect();
+        problems.sort();
+        problems
+    }
+
+    async fn import_file(&self, name: &str, path: &Path) -> Result<Vec<String>, ImageError> {
+        let file =
+            File::open(path).map_err(|error| ImageError::file("cannot read", path, error))?;
+        let images = self.import(name, file).await?;
+        match images.is_empty() {
+            true => Err(ImageError::NoImages(name.into())),
+            false => Ok(images),
+        }
+    }
+
+    /// The names of the images in the archive. It is decompressed into a pipe, which takes no space on the disk.
     async fn import(
         &self,
         what: &str,
-        file: &str,
-        stdin: &[u8],
+        archive: impl Read + Send + 'static,
     ) -> Result<Vec<String>, ImageError> {
-        let output = self.run_ctr(file, stdin).await;
+        let unreadable = |error| ImageError::file("cannot read", Path::new(what), error);
+        let (reader, writer) = io::pipe().map_err(unreadable)?;
+        let writing = tokio::task::spawn_blocking(move || {
+            let archive = BufReader::with_capacity(BUFFER_BYTES, archive);
+            decompress::copy(archive, &mut BufWriter::with_capacity(BUFFER_BYTES, writer))
+        });
+        let output = self.run_ctr(reader.into()).await;
         if output.is_err() {
             // The next attempt would go on from blobs that this one, or one that was cut off, left incomplete.
             let _ = self.api.abort_ingests(IMPORT_INGESTS).await;
+        }
+        match writing.await.unwrap_or_else(|error| Err(error.into())) {
+            // When ctr exits early, its own error says more than a broken pipe.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                return Err(unreadable(error));
+            }
+            _ => {}
         }
         let what = what.to_owned();
         let output = output.map_err(|source| ImageError::Import { what, source })?;
         Ok(imported_names(&output))
     }
 
-    async fn run_ctr(&self, file: &str, stdin: &[u8]) -> Result<String, ContainerdError> {
+    async fn run_ctr(&self, stdin: Stdio) -> Result<String, ContainerdError> {
         let socket = &self.config.containerd;
         let mut arguments = vec![
             "images",
@@ -146,12 +206,12 @@ impl Importer {
             &self.config.snapshotter,
         ];
         // Without it ctr 2 prints shortened names; ctr 1.6 does not have the flag.
-        let help = ctr(socket, &["images", "import", "--help"], &[]).await?;
+        let help = ctr(socket, &["images", "import", "--help"]).await?;
         if help.contains("--local") {
             arguments.push("--local");
         }
-        arguments.push(file);
-        ctr(socket, &arguments, stdin).await
+        arguments.push("-");
+        ctr_with_input(socket, &arguments, stdin).await
     }
 }
 

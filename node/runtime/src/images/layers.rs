@@ -76,7 +76,7 @@ impl Layers {
                 digest,
             ];
             // If this fails, containerd unpacks the image when a container needs it.
-            if let Err(error) = ctr(&self.config.containerd, &arguments, &[]).await {
+            if let Err(error) = ctr(&self.config.containerd, &arguments).await {
                 tracing::warn!(%error, digest, "failed to unpack an image");
             }
         }

@@ -22,8 +22,9 @@ const RUNTIME_RETRY: Duration = Duration::from_millis(200);
 /// How long new pods wait for the archives that are there at the start, rather than fail to pull their images.
 const INITIAL_IMPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Never returns. Releases [`Hold::Images`] when pods can start; `check` fails while they cannot for want of images.
-pub async fn watch(config: ImagesConfig, cri: Cri, check: Check) {
+/// Never returns. Releases [`Hold::Images`] when pods can start; `check` fails while they cannot for want of images, and
+/// `archives_check` while a file in the folder is not imported.
+pub async fn watch(config: ImagesConfig, cri: Cri, check: Check, archives_check: Check) {
     let mut images = Images {
         importer: Importer::new(&config, Api::new(&cri)),
         layers: Layers::new(&config, Api::new(&cri)),
@@ -41,6 +42,12 @@ pub async fn watch(config: ImagesConfig, cri: Cri, check: Check) {
             continue;
         }
         check.record(&outcome);
+        match images.importer.problems().join("; ").as_str() {
+            "" => archives_check.pass(),
+            problems => {
+                archives_check.fail(format!("in {}: {problems}", config.archives().display()))
+            }
+        }
         let announced = timeout(PERIOD, next_archives(folder.as_ref())).await;
         complete = announced.unwrap_or_default();
     }
