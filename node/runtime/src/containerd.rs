@@ -133,6 +133,7 @@ pub struct Containerd {
     paths: config::Paths,
     options: Options,
     snapshotter: String,
+    rewriter: registries::Rewriter,
     search: Mutex<drop_ins::Search>,
     /// Whether the current process has.
     has_responded: AtomicBool,
@@ -171,6 +172,7 @@ impl Containerd {
             cri,
             snapshotter: snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref()),
             options,
+rewriter: registries::Rewriter::default(),
             search: Mutex::default(),
             has_responded: AtomicBool::new(false),
             handlers: watch::Sender::new(None),

@@ -74,7 +74,7 @@ impl Containerd {
 
     fn add_registries(&self, config: &mut Table) {
         let named = self.options.runtime.private_registry.as_deref();
-        let registries = Registries::load(named, &self.paths);
+        let registries = Registries::load(named, &self.paths, &self.rewriter);
         registries.configure(config, &self.paths);
         let file = registries::file(named).display();
         let problems = registries.problems.iter();

@@ -3,6 +3,8 @@
 //! No error quotes the file, which holds passwords.
 
 mod hosts;
+mod merge;
+mod rewrite;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +19,7 @@ use super::config::{CRI_PLUGIN, HOSTS_DIR, Paths, table_at};
 use super::write_if_changed;
 use crate::private_yaml;
 use crate::private_yaml::YamlError;
+pub(super) use rewrite::Rewriter;
 
 const DEFAULT_FILE: &str = "/etc/xebec/registries.yaml";
 /// Stands for all registries that have no entry of their own.
@@ -106,10 +109,8 @@ pub(super) enum RegistryError {
         "mirrors.{0}.endpoint[{1}] is not an HTTP or HTTPS address without user, query and fragment"
     )]
     Endpoint(String, usize),
-    #[error(
-        "mirrors.{0}.rewrite: only one rule that adds a prefix is possible, such as \"^(.*)\": \"proxy/$1\"; others need k3s' fork of containerd"
-    )]
-    Rewrite(String),
+    #[error("mirrors.{0}.rewrite: {1}")]
+    Rewrite(String, #[source] rewrite::RewriteError),
     #[error("configs.*.auth would send the password to every registry: name each host")]
     WildcardAuth,
     #[error("configs.{0}.tls.key_file needs cert_file")]
@@ -145,28 +146,29 @@ fn last_valid(paths: &Paths) -> PathBuf {
 }
 
 impl Registries {
-    pub(super) fn load(named: Option<&Path>, paths: &Paths) -> Registries {
+    pub(super) fn load(named: Option<&Path>, paths: &Paths, rewriter: &Rewriter) -> Registries {
         let text = match text_file::read(file(named)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && named.is_none() => Ok(String::new()),
             text => text.map_err(RegistryError::from),
         };
-        text.and_then(Registries::parse).unwrap_or_else(|error| {
+        let parse = |text| Registries::parse(text, rewriter);
+        text.and_then(parse).unwrap_or_else(|error| {
             let former = std::fs::read_to_string(last_valid(paths)).unwrap_or_default();
             Registries {
                 problems: vec![error],
-                ..Registries::parse(former).unwrap_or_default()
+                ..parse(former).unwrap_or_default()
             }
         })
     }
 
-    fn parse(text: String) -> Result<Registries, RegistryError> {
+    fn parse(text: String, rewriter: &Rewriter) -> Result<Registries, RegistryError> {
         let mut registries = Registries::default();
         if text.trim().is_empty() {
             return Ok(registries);
         }
         let file = File::parse(&text)?;
         registries.text = text;
-        registries.hosts = hosts::files(&file, &mut registries.problems);
+        registries.hosts = hosts::files(&file, rewriter, &mut registries.problems);
         for (host, config) in file.configs() {
             match &config.auth {
                 Some(_) if host == WILDCARD => {
@@ -194,7 +196,7 @@ impl Registries {
     pub(super) fn configure(&self, config: &mut Table, paths: &Paths) {
         let registry = table_at(config, &["plugins", CRI_PLUGIN, "registry"]);
         if !self.hosts.is_empty() {
-            let folders = format!("{HOSTS_DIR}:{}", hosts_dir(paths).display());
+            let folders = format!("{}:{HOSTS_DIR}", hosts_dir(paths).display());
             registry.insert("config_path".into(), folders.into());
         }
         if !self.credentials.is_empty() {
@@ -204,16 +206,7 @@ impl Registries {
 
     /// Writes the files that differ. containerd reads them at each pull.
     pub(super) fn write(&self, paths: &Paths) -> io::Result<()> {
-        let folder = hosts_dir(paths);
-        for (host, text) in &self.hosts {
-            write_if_changed(&folder.join(host).join("hosts.toml"), text)?;
-        }
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
-            let host = entry.file_name();
-            if !self.hosts.contains_key(&*host.to_string_lossy()) {
-                std::fs::remove_dir_all(entry.path())?;
-            }
-        }
-        write_if_changed(&last_valid(paths), &self.text)
+        let written = merge::write(&self.hosts, Path::new(HOSTS_DIR), &hosts_dir(paths));
+        written.and(write_if_changed(&last_valid(paths), &self.text))
     }
 }

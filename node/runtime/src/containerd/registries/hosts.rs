@@ -6,15 +6,21 @@ use std::path::Path;
 
 use toml::Value;
 
-use super::{File, Mirror, RegistryError, Tls, WILDCARD, api_host};
+use super::{File, Mirror, RegistryError, Rewriter, Tls, WILDCARD, api_host};
 
 /// The folder that containerd reads for registries without one of their own.
-const DEFAULT_FOLDER: &str = "_default";
+pub(super) const DEFAULT_FOLDER: &str = "_default";
+/// It stands between the registry's own settings and its mirrors. containerd 1.6 ignores a file without it.
+pub(super) const HOST_TABLE: &str = "\n[host]\n";
 /// Where a registry's API is, unless an endpoint names another path.
 const API_PATH: &str = "/v2";
 
 /// By the name of their folder. Entries that are wrong are added to `problems`.
-pub(super) fn files(file: &File, problems: &mut Vec<RegistryError>) -> BTreeMap<String, String> {
+pub(super) fn files(
+    file: &File,
+    rewriter: &Rewriter,
+    problems: &mut Vec<RegistryError>,
+) -> BTreeMap<String, String> {
     let mut mirrors = BTreeMap::new();
     for (host, config) in file.configs() {
         if host != WILDCARD && !is_host(host) {
@@ -25,7 +31,7 @@ pub(super) fn files(file: &File, problems: &mut Vec<RegistryError>) -> BTreeMap<
         mirrors.insert(host, String::new());
     }
     for (host, mirror) in file.mirrors() {
-        match tables(file, host, mirror) {
+        match tables(file, host, mirror, rewriter) {
             Ok(text) if text.is_empty() => {}
             Ok(text) => drop(mirrors.insert(host, text)),
             Err(error) => problems.push(error),
@@ -33,8 +39,7 @@ pub(super) fn files(file: &File, problems: &mut Vec<RegistryError>) -> BTreeMap<
     }
     let one = |(host, mirrors): (&str, String)| {
         let folder = host.replace(WILDCARD, DEFAULT_FOLDER);
-        // containerd 1.6 ignores a file without the table `host`.
-        (folder, format!("{}\n[host]\n{mirrors}", tls(file, host)))
+        (folder, format!("{}{HOST_TABLE}{mirrors}", tls(file, host)))
     };
     mirrors.into_iter().map(one).collect()
 }
@@ -48,16 +53,26 @@ pub(super) fn is_host(text: &str) -> bool {
 }
 
 /// A table for each endpoint.
-fn tables(file: &File, host: &str, mirror: &Mirror) -> Result<String, RegistryError> {
+fn tables(
+    file: &File,
+    host: &str,
+    mirror: &Mirror,
+    rewriter: &Rewriter,
+) -> Result<String, RegistryError> {
     if host != WILDCARD && !is_host(host) {
         return Err(RegistryError::Host("mirrors"));
     }
-    let prefix = prefix(mirror).ok_or_else(|| RegistryError::Rewrite(host.into()))?;
     let (mut text, mut seen) = (String::new(), Vec::new());
     for (index, endpoint) in mirror.endpoint.iter().flatten().enumerate() {
         let parts = split(endpoint).ok_or_else(|| RegistryError::Endpoint(host.into(), index));
         let (scheme, authority, path) = parts?;
-        let url = format!("{scheme}://{authority}{path}{prefix}");
+        let url = format!("{scheme}://{authority}{path}");
+        let url = match (prefix(mirror), &mirror.rewrite) {
+            (None, Some(rules)) => rewriter
+                .url_for(&url, rules)
+                .map_err(|error| RegistryError::Rewrite(host.into(), error))?,
+            (prefix, _) => url + &prefix.unwrap_or_default(),
+        };
         if !seen.contains(&url) {
             text += &format!(
                 "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\noverride_path = true\n{}",

@@ -7,7 +7,7 @@ use expect_test::expect;
 use super::*;
 
 fn parse(text: &str) -> Registries {
-    Registries::parse(text.into()).expect("a valid file")
+    Registries::parse(text.into(), &Rewriter::default()).expect("a valid file")
 }
 
 #[test]
@@ -87,12 +87,16 @@ fn mistakes_are_named_without_passwords() {
         ("configs: {'https://a': {}}", "a key of configs"),
         ("mirrors: {a: {endpoint: [me:secret@b]}}", "a.endpoint[0]"),
         ("mirrors: {a: {endpoint: [b, 'ftp://c']}}", "a.endpoint[1]"),
-        ("mirrors: {a: {rewrite: {'^x/(.*)': y/$1}}}", "a.rewrite"),
+        (
+            "mirrors: {a: {endpoint: [b], rewrite: {'^x/(': y}}}",
+            "a.rewrite",
+        ),
         ("configs: {'*': {auth: {auth: secret}}}", "name each host"),
         ("configs: {a: {tls: {key_file: /k}}}", "needs cert_file"),
         ("configs: {a: {tls: {ca_file: ca.crt}}}", "ca.crt is not"),
     ] {
-        let problems = Registries::parse(text.into()).map_or_else(|e| vec![e], |r| r.problems);
+        let problems = Registries::parse(text.into(), &Rewriter::default())
+            .map_or_else(|e| vec![e], |r| r.problems);
         let said: String = problems.iter().map(ToString::to_string).collect();
         assert!(said.contains(expected), "{text}: {said}");
         assert!(!said.contains("secret"), "{said}");
@@ -107,7 +111,7 @@ fn the_last_valid_file_stays_in_effect() {
     let file = directory.path().join("registries.yaml");
     let load = |text: &str| {
         std::fs::write(&file, text).expect("written");
-        let registries = Registries::load(Some(&file), &paths);
+        let registries = Registries::load(Some(&file), &paths, &Rewriter::default());
         registries.write(&paths).expect("written");
         let folders = std::fs::read_dir(hosts_dir(&paths)).expect("the folder");
         let names = folders.flatten().flat_map(|e| e.file_name().into_string());

@@ -25,8 +25,14 @@ fn images_come_through_a_mirror_with_a_password() -> Result<()> {
     let kubectl = cluster.kubectl()?;
     move_example_to_registry(&cluster, at, port)?;
 
-    create_pod(&kubectl, "mirror", "registry.invalid/app:1", json!({}))?;
-    running(&kubectl, "mirror")?;
+    for (name, image) in [
+        ("rewritten", "rewritten.invalid/vendor/app:1"),
+        ("unmatched", "rewritten.invalid/file:1"),
+        ("prefixed", "registry.invalid/app:1"),
+    ] {
+        create_pod(&kubectl, name, image, json!({}))?;
+        running(&kubectl, name)?;
+    }
     let requests = std::fs::read_to_string(at.join("registry.log"))?;
     contains(&requests, "GET /v2/proxy/app/blobs/sha256:")?;
     contains(
@@ -79,6 +85,9 @@ mirrors:
   registry.invalid:
     endpoint: ["https://127.0.0.1:{port}"]
     rewrite: {{"^(.*)": "proxy/$1"}}
+  rewritten.invalid:
+    endpoint: ["https://127.0.0.1:{port}"]
+    rewrite: {{"^vendor/(.*)": "proxy/$1"}}
   # containerd would speak plain HTTP to loopback.
   "localhost:{port}":
     endpoint: ["https://localhost:{port}"]
