@@ -42,7 +42,8 @@ impl Containerd {
                 "--selinux: the host has no SELinux, or lacks the package container-selinux";
             problems.push(cause.to_owned());
         }
-        for path in drop_ins::list(&paths.drop_ins) {
+        let folders = [drop_ins::MACHINE_FOLDER.as_ref(), paths.drop_ins.as_path()];
+        for path in folders.into_iter().flat_map(drop_ins::list) {
             let file = DropIn::read(&path).and_then(|file| self.search.lock().admit(file));
             match file.and_then(|file| Ok((file.apply(&config, options.systemd_cgroup)?, file))) {
                 Ok((merged, file)) => (config, last_drop_in) = (merged, Some(file)),

@@ -8,8 +8,10 @@ use toml::{Table, Value};
 
 use super::config::{CRI_PLUGIN, IMAGES_PLUGIN, table_at};
 use super::handlers;
-use super::handlers::SYSTEMD_CGROUP;
+use super::handlers::{RUNTIMES, SYSTEMD_CGROUP};
 
+/// The drop-in files of the machine's own containerd. Installers of runtimes, such as NVIDIA's, write there.
+pub(super) const MACHINE_FOLDER: &str = "/etc/containerd/conf.d";
 /// Where version 3 of the format has the CRI settings that are not about images.
 const RUNTIME_PLUGIN: &str = "io.containerd.cri.v1.runtime";
 /// The keys of version 3's images plugin that version 2 has in the CRI plugin, and the table that they are in there.
@@ -37,7 +39,7 @@ const RESERVED: [(&[&str], &str); 7] = [
     ),
     (
         &["plugins", CRI_PLUGIN, "cni", "conf_dir"],
-        "use --network-backend=none",
+        "remove it, or move the file to /etc/containerd/conf.d, from which only runtimes are taken",
     ),
 ];
 
@@ -78,7 +80,11 @@ impl DropIn {
     /// `config` with this file's keys.
     pub(super) fn apply(&self, config: &Table, systemd_cgroup: bool) -> Result<Table, DropInError> {
         let mut merged = config.clone();
-        merge(&mut merged, self.parse()?, "")?;
+        let mut table = self.parse()?;
+        if self.path.starts_with(MACHINE_FOLDER) {
+            table = added_runtimes(table, systemd_cgroup);
+        }
+        merge(&mut merged, table, "")?;
         let is_changed = |(key, _): &&(&[&str], &str)| get(&merged, key) != get(config, key);
         if let Some((key, fix)) = RESERVED.iter().find(is_changed) {
             let key = key.join(".");
@@ -113,6 +119,16 @@ impl DropIn {
         }
         Ok(table)
     }
+}
+
+/// Only the runtimes other than runc, with the node's cgroup driver. The rest of such a file describes another containerd.
+fn added_runtimes(mut file: Table, systemd_cgroup: bool) -> Table {
+    let mut runtimes = std::mem::take(table_at(&mut file, &RUNTIMES));
+    runtimes.remove(handlers::DEFAULT);
+    let mut added = Table::new();
+    *table_at(&mut added, &RUNTIMES) = runtimes;
+    handlers::set_cgroup_driver(&mut added, systemd_cgroup);
+    added
 }
 
 /// The `*.toml` files of a folder, in the order of their names.
@@ -301,5 +317,24 @@ mod tests {
             assert_eq!(admitted(&search), good, "{broken}");
             search.admit(file("a", "corrected")).expect("another text");
         }
+    }
+
+    #[test]
+    fn the_machines_files_only_add_runtimes() {
+        let text = r#"
+            [plugins."io.containerd.grpc.v1.cri"]
+            sandbox_image = "registry.k8s.io/pause:3.8"
+            cni.conf_dir = "/etc/cni/net.d"
+            containerd.runtimes.runc.options.BinaryName = ""
+            containerd.runtimes.nvidia-cdi = {runtime_type = "io.containerd.runc.v2", options.SystemdCgroup = false}"#;
+        let before = apply("").unwrap();
+        let mut after = file("/etc/containerd/conf.d/99-nvidia.toml", text)
+            .apply(&before, true)
+            .unwrap();
+        let added = table_at(&mut after, &RUNTIMES)
+            .remove("nvidia-cdi")
+            .unwrap();
+        assert_eq!(added["options"][SYSTEMD_CGROUP], true.into());
+        assert_eq!(after, before);
     }
 }

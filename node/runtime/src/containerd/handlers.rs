@@ -13,7 +13,9 @@ pub(super) const DEFAULT: &str = "runc";
 /// The shim of all runtimes that have runc's command line.
 const RUNC_SHIM: &str = "io.containerd.runc.v2";
 const KATA_SHIM: &str = "io.containerd.kata.v2";
-const RUNTIMES: [&str; 4] = ["plugins", CRI_PLUGIN, "containerd", "runtimes"];
+/// Where NVIDIA's GPU operator installs its runtime. It comes before the host's, which does not know the operator's driver.
+const NVIDIA_TOOLKIT: &str = "/usr/local/nvidia/toolkit";
+pub(super) const RUNTIMES: [&str; 4] = ["plugins", CRI_PLUGIN, "containerd", "runtimes"];
 pub(super) const SYSTEMD_CGROUP: &str = "SystemdCgroup";
 
 /// Name, program and containerd's `runtime_type`.
@@ -36,9 +38,14 @@ pub(super) struct Handler {
     runtime_type: &'static str,
 }
 
-/// Those on the `PATH`, among which runc must be.
+/// Those that are installed, among which runc must be.
 pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
-    let handlers = found(find_program);
+    let handlers = found(|program| {
+        let in_toolkit = Some(Path::new(NVIDIA_TOOLKIT).join(program));
+        in_toolkit
+            .filter(|path| path.is_file())
+            .or_else(|| find_program(program))
+    });
     match handlers.iter().any(|handler| handler.name == DEFAULT) {
         true => Ok(handlers),
         false => Err(ContainerdError::NotInstalled {
