@@ -3,7 +3,7 @@
 //! Upstream: `pkg/credentialprovider/keyring.go`.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use k8s_cri::v1::AuthConfig;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
@@ -37,7 +37,12 @@ pub fn repository(image: &str) -> &str {
 /// With its registry in front, as Docker completes it.
 pub(super) fn full_name(image: &str) -> String {
     let name = repository(image);
+    let on_hub = name
+        .strip_prefix("docker.io/")
+        .or(name.strip_prefix("index.docker.io/"));
+    let name = on_hub.unwrap_or(name);
     match name.split_once('/') {
+        Some(_) if on_hub.is_some() => format!("{DEFAULT_REGISTRY}/{name}"),
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => name.to_string(),
         Some(_) => format!("{DEFAULT_REGISTRY}/{name}"),
         None => format!("{DEFAULT_REGISTRY}/library/{name}"),
@@ -156,14 +161,17 @@ pub(super) fn entries(list: &Value, uid: &str) -> Option<Vec<(String, Credential
 
 fn auth(entry: &Value) -> AuthConfig {
     let text = |key: &str| {
-        entry
-            .get(key)
-            .and_then(Value::as_str)
+        // Go's decoder ignores the case of keys.
+        let mut fields = entry.as_object().into_iter().flatten();
+        fields
+            .find(|(name, _)| name.eq_ignore_ascii_case(key))
+            .and_then(|(_, value)| value.as_str())
             .unwrap_or_default()
             .to_string()
     };
-    let decoded = STANDARD
-        .decode(text("auth"))
+    let decoded = STANDARD_NO_PAD
+        // `base64` wraps long lines, and some tools write no padding.
+        .decode(text("auth").replace(['\n', '\r', '='], ""))
         .ok()
         .and_then(|bytes| String::from_utf8(bytes).ok());
     let (username, password) = match decoded.as_deref().and_then(|d| d.split_once(':')) {
@@ -217,5 +225,21 @@ mod tests {
         check("a:1", "a");
         check("r:5000/a", "r:5000/a");
         check("r:5000/a:1@sha256:0", "r:5000/a");
+    }
+
+    #[test]
+    fn credentials_are_read_as_leniently_as_by_the_kubelet() {
+        use serde_json::json;
+        for entry in [
+            json!({"auth": "bWU6cHc"}),
+            json!({"auth": "bWU6\ncHc=\n"}),
+            json!({"Username": "me", "Password": "pw"}),
+        ] {
+            let found = auth(&entry);
+            assert_eq!([found.username, found.password], ["me", "pw"], "{entry}");
+        }
+        for image in ["a", "docker.io/a", "index.docker.io/library/a:1"] {
+            assert_eq!(full_name(image), "docker.io/library/a");
+        }
     }
 }

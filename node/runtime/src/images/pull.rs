@@ -151,13 +151,26 @@ impl Pull<'_> {
         }
     }
 
-    /// What the pod may show to the image's registry.
+    /// What the pod may show to the image's registry. An Event names its pull Secrets that are missing.
     fn credentials(&self, image: &str) -> Vec<Credential> {
         let pull_secrets = self
             .pod
             .spec
             .iter()
             .flat_map(|s| s.image_pull_secrets.iter().flatten());
+        let names = pull_secrets
+            .clone()
+            .map(|reference| reference.name.as_str());
+        let missing =
+            names.filter(|name| !name.is_empty() && !self.sources.secrets.contains_key(*name));
+        let missing = missing.collect::<Vec<_>>().join(", ");
+        if !missing.is_empty() {
+            let message = format!(
+                "Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
+            );
+            self.recorder
+                .warning(self.pod, None, "FailedToRetrieveImagePullSecret", message);
+        }
         let secrets = pull_secrets
             .filter_map(|r| self.sources.secrets.get(&r.name))
             .map(|s| s.as_ref());
@@ -194,7 +207,9 @@ impl Pull<'_> {
         match pulled {
             Ok(found) => {
                 backoff.failures.remove(image);
-                let took = format!("{:.3}s", started.elapsed().as_secs_f64());
+                let took = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
+                let took =
+                    component_helpers::format_duration(jiff::SignedDuration::from_millis(took));
                 let message = format!(
                     "Successfully pulled image \"{image}\" in {took} ({took} including waiting). Image size: {} bytes.",
                     found.size
