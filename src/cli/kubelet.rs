@@ -248,7 +248,13 @@ impl Settings {
             };
             let text = (access.get)(self);
             let is_shown = !row.field.is_empty() && !text.is_empty();
-            is_shown.then(|| (row.field.to_owned(), row.syntax.json(&text)))
+            is_shown.then(|| match row.field.split_once('.') {
+                Some((outer, inner)) => (
+                    outer.to_owned(),
+                    serde_json::json!({inner: row.syntax.json(&text)}),
+                ),
+                None => (row.field.to_owned(), row.syntax.json(&text)),
+            })
         });
         fields.collect()
     }

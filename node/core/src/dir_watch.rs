@@ -35,6 +35,11 @@ impl DirWatch {
         Ok(DirWatch { fd: async_fd(fd)? })
     }
 
+    /// Also watches this directory, until it is removed.
+    pub fn add(&self, dir: &Path, events: WatchFlags) -> std::io::Result<()> {
+        Ok(inotify::add_watch(self.fd.get_ref(), dir, events).map(drop)?)
+    }
+
     /// Waits for the next changes.
     pub async fn changes(&self) -> std::io::Result<Changes> {
         let mut ready = self.fd.readable().await?;

@@ -112,7 +112,10 @@ impl PluginManager {
         let watch = DirWatch::new(&self.directory, events)?;
         let mut known: HashMap<PathBuf, (Identity, DropGuard)> = HashMap::new();
         loop {
-            let found = sockets(&self.directory);
+            // A subdirectory that cannot be watched has just been removed.
+            let found = sockets_below(&self.directory, &|directory| {
+                drop(watch.add(directory, events))
+            });
             known.retain(|path, (identity, _)| found.get(path) == Some(identity));
             for (path, identity) in found {
                 known.entry(path.clone()).or_insert_with(|| {
@@ -183,6 +186,18 @@ impl PluginManager {
         };
         Ok(handler.clone().register(plugin).await?)
     }
+}
+
+/// The sockets in a directory and its subdirectories. Each subdirectory is passed to `watch` before it is read.
+fn sockets_below(directory: &Path, watch: &dyn Fn(&Path)) -> HashMap<PathBuf, Identity> {
+    let mut found = sockets(directory);
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            watch(&entry.path());
+            found.extend(sockets_below(&entry.path(), watch));
+        }
+    }
+    found
 }
 
 /// The sockets in a directory that are not hidden.

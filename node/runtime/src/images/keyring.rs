@@ -192,12 +192,12 @@ mod tests {
 
     #[test]
     fn by_host_and_path() {
-        let entry = |user: &str| json!({"auth": STANDARD.encode(format!("{user}:p"))});
+        let entry = |user: &str| json!({"auth": base64::prelude::BASE64_STANDARD.encode(format!("{user}:p"))});
         let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
             "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
             "*.wild.example": entry("wild"), "r?.wild.example/x": {"username": "x", "password": "p"}}});
         let secret: Secret = serde_json::from_value(
-            json!({"data": {".dockerconfigjson": STANDARD.encode(config.to_string())}}),
+            json!({"data": {".dockerconfigjson": base64::prelude::BASE64_STANDARD.encode(config.to_string())}}),
         )
         .expect("a secret");
         let check = |image: &str, expect: &[&str]| {

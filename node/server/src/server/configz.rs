@@ -61,10 +61,7 @@ fn describe(config: &AgentConfig, pod_cidr: Option<&str>) -> Value {
         shown[key] = value;
     }
     for (key, value) in &config.configz {
-        let field = key
-            .split('.')
-            .fold(&mut shown, |object, name| &mut object[name]);
-        *field = value.clone();
+        shown[key] = value.clone();
     }
     if config.kubelet.static_pod_path.is_none() {
         let folder = config.data_dir.join(fixed::STATIC_POD_FOLDER);
