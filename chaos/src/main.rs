@@ -8,6 +8,7 @@
 //! the manual's procedures.
 
 mod addresses;
+mod baseline;
 mod bench;
 mod check;
 mod cluster;

@@ -20,7 +20,7 @@ use crate::volumes::{IMAGE, asked, databases};
 use crate::wait::until;
 
 const NAMESPACE: &str = "recovery";
-const OBJECTS: &str = "/api/v1/namespaces/recovery";
+pub const OBJECTS: &str = "/api/v1/namespaces/recovery";
 /// The DaemonSet whose pods live through the faults, and its Service.
 const PEERS: &str = "peers";
 const CALL_LIMIT: Duration = Duration::from_secs(5);

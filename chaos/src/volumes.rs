@@ -20,6 +20,7 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::baseline::{self, HostProperty};
 use crate::bench::Kubeconfig;
 use crate::cluster::{Api, Cluster};
 use crate::failover::PODS;
@@ -44,6 +45,7 @@ const NODE_LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Working {
     _driver: driver::Driver,
+    host: HostProperty,
     clients: JoinSet<()>,
     stopping: Rc<Cell<bool>>,
 }
@@ -52,7 +54,15 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     let journal = journal(cluster)?;
     std::fs::create_dir(&journal)?;
     let driver = driver::start(cluster).await?;
-    objects::create(&mut cluster.api(0)?, &journal, cluster.agents.len()).await?;
+    let host = HostProperty::create(cluster)?;
+    baseline::record(cluster)?;
+    objects::create(
+        &mut cluster.api(0)?,
+        &journal,
+        &host.folder,
+        cluster.agents.len(),
+    )
+    .await?;
     recovery::start(cluster).await?;
     let masters = (0..cluster.members.len()).map(|number| cluster.kubeconfig(number));
     let stopping = Rc::new(Cell::new(false));
@@ -61,6 +71,7 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     clients.spawn_local(come_and_go(masters, random.fork(1), stopping.clone()));
     Ok(Working {
         _driver: driver,
+        host,
         clients,
         stopping,
     })

@@ -104,7 +104,8 @@ impl Cluster {
         .await?;
         disk::restore_power(&self.agents[number])?;
         // The kernel forgets, too: devices, rules and mounts.
-        self.halt_node(number).await
+        self.halt_node(number).await?;
+        crate::baseline::record(self)
     }
 
     pub fn start_agent(&mut self, number: usize) -> Result<()> {

@@ -13,6 +13,7 @@ use crate::cluster::{Api, Cluster};
 use crate::failover::PODS;
 use crate::history::{History, MemberEnd};
 use crate::wait::until;
+use crate::{baseline, recovery};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 /// All is well again within this after the last fault. A node that was lost is so for 40 s.
@@ -34,7 +35,8 @@ pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<Hist
     members.push(MemberEnd::of("every pod", run));
     let told = std::fs::read_to_string(journal_of(&journal(cluster)?))?;
 
-    for path in [STATEFUL_SETS, DEPLOYMENTS, PODS, CLAIMS] {
+    working.host.add_disk()?;
+    for path in [STATEFUL_SETS, DEPLOYMENTS, PODS, CLAIMS, recovery::OBJECTS] {
         api.ok(Method::DELETE, path, "", CALL_LIMIT).await?;
     }
     let gone = until(CONVERGE_LIMIT, async || nothing_is_left(&mut api).await).await;
@@ -46,6 +48,12 @@ pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<Hist
             left,
         ));
     }
+    let restored = until(CONVERGE_LIMIT, async || baseline::is_restored(cluster)).await;
+    members.push(MemberEnd::of("the machine's baseline", restored));
+    members.push(MemberEnd::of(
+        "what is the host's",
+        working.host.is_intact(),
+    ));
     Ok(History {
         members,
         volumes: read(&told)?,

@@ -7,6 +7,7 @@ use hyper::Method;
 use serde_json::{Value as Json, json};
 
 use super::{CALL_LIMIT, driver};
+use crate::baseline::SUB_PATH;
 use crate::cluster::Api;
 use crate::recovery::SERVE;
 
@@ -45,7 +46,13 @@ fn claim(labels: &Json, class: Option<&str>) -> Json {
     claim
 }
 
-fn stateful_set(name: &str, journal: &Path, replicas: usize, class: Option<&str>) -> Json {
+fn stateful_set(
+    name: &str,
+    journal: &Path,
+    host: &Path,
+    replicas: usize,
+    class: Option<&str>,
+) -> Json {
     let labels = json!({"app": name});
     let mut claim = claim(&labels, class);
     claim["metadata"]["name"] = "data".into();
@@ -57,7 +64,8 @@ fn stateful_set(name: &str, journal: &Path, replicas: usize, class: Option<&str>
             {"name": "NODE", "valueFrom": field("spec.nodeName")},
             {"name": "POD", "valueFrom": field("metadata.uid")},
         ],
-        "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "journal", "mountPath": "/journal"}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "journal", "mountPath": "/journal"},
+            {"name": "host", "mountPath": "/host", "subPath": SUB_PATH}],
     });
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name},
@@ -67,7 +75,7 @@ fn stateful_set(name: &str, journal: &Path, replicas: usize, class: Option<&str>
             "template": {"metadata": {"labels": labels}, "spec": {
                 "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
                 "containers": [database],
-                "volumes": [{"name": "journal", "hostPath": {"path": journal}}],
+                "volumes": [{"name": "journal", "hostPath": {"path": journal}}, {"name": "host", "hostPath": {"path": host}}],
             }},
             "volumeClaimTemplates": [claim],
         },
@@ -80,9 +88,9 @@ pub fn databases(nodes: usize) -> (String, usize) {
 }
 
 /// Databases whose volumes stay on their nodes, others whose volumes follow them, and no scratch pods yet.
-pub async fn create(api: &mut Api, journal: &Path, nodes: usize) -> Result<()> {
-    let near = stateful_set("near", journal, nodes, None);
-    let far = stateful_set("far", journal, nodes, Some(driver::CLASS));
+pub async fn create(api: &mut Api, journal: &Path, host: &Path, nodes: usize) -> Result<()> {
+    let near = stateful_set("near", journal, host, nodes, None);
+    let far = stateful_set("far", journal, host, nodes, Some(driver::CLASS));
     let pod = scratch("");
     let labels = &pod["metadata"]["labels"];
     let others = json!({

@@ -5,6 +5,7 @@ mod driver;
 mod failures;
 mod lifecycle;
 mod nodes;
+mod upgrade;
 
 use anyhow::{Result, ensure};
 use tests::Kubectl;
