@@ -100,13 +100,15 @@ impl MountOperation {
         let capabilities =
             capabilities.map_err(|e| self.to_mount.failed(staging_step, describe(&e)))?;
         let staging = self.stage(&*driver, capabilities).await?;
+        let is_first_call = !self.record.begun;
         let begun = self.claims.records.begin(&uid, &mut self.record);
         if !begun.map_err(|error| self.to_mount.failed(step, error))? {
             // Nobody else may have the volume now.
             self.claims.release(name);
             return Err(OperationError::PodTerminated.into());
         }
-        self.publish(&*driver, capabilities, staging).await?;
+        self.publish(&*driver, capabilities, staging, is_first_call)
+            .await?;
         self.apply_fs_group(capabilities).await?;
         let expand_at = self.expand(&*driver, capabilities).await?;
         self.saved(expand_at)
@@ -129,7 +131,7 @@ impl MountOperation {
             let paths = &self.claims.records.paths;
             let is_staged = capabilities.stage && self.to_mount.claim.is_some();
             let staging = is_staged.then(|| paths.staging(&self.record.volume_data));
-            self.publish(&*driver, capabilities, staging).await?;
+            self.publish(&*driver, capabilities, staging, false).await?;
         }
         let expand_at = self.expand(&*driver, capabilities).await?;
         self.saved(expand_at)
@@ -209,6 +211,7 @@ impl MountOperation {
         driver: &dyn Driver,
         capabilities: Capabilities,
         staging: Option<PathBuf>,
+        is_first_call: bool,
     ) -> Result<(), Failure> {
         let step = self.steps().1;
         let uid = spec::uid(&self.pod).to_string();
@@ -228,8 +231,8 @@ impl MountOperation {
         let Err(status) = driver.publish(&volume, &target).await else {
             return Ok(());
         };
-        // A pod that has the volume keeps it.
-        if !self.record.volume_data.published && is_final(&status) {
+        // What an earlier call has left, also before a reboot, must still be unpublished.
+        if is_first_call && is_final(&status) {
             let _ = self.claims.records.undo(&uid, &mut self.record);
         }
         Err(self.to_mount.failed(step, describe(&status)))

@@ -189,6 +189,22 @@ impl Records {
         Ok(())
     }
 
+    /// A call that fails may still have done its work, so the next pod has the volume staged again. [`Records::load`] finds that out
+    /// by itself, and nothing is written: a full disk must not keep a volume mounted.
+    pub(super) fn begin_unstage(&self, unique_name: &str) {
+        if let Some(volume_data) = self.state.lock().staged.get_mut(unique_name) {
+            volume_data.staged = false;
+        }
+    }
+
+    /// The same for a pod's volume, which is needed again if a shutdown is cancelled.
+    pub(super) fn begin_unpublish(&self, pod_uid: &str, volume: &str) {
+        let key = (pod_uid.to_string(), volume.to_string());
+        if let Some(record) = self.state.lock().pods.get_mut(&key) {
+            record.volume_data.published = false;
+        }
+    }
+
     pub(super) fn remove_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
         self.paths.forget_staged(volume_data)?;
         self.change(|state| state.staged.remove(&volume_data.unique_name()));

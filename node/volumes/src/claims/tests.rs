@@ -21,7 +21,7 @@ const DRIVER: &str = "disks.example";
 /// Writes down what it is asked, and does it by binding a directory.
 struct Fake {
     calls: Mutex<Vec<String>>,
-    /// The response to each staging, until it is taken away.
+    /// The response to each staging, until it is taken away, and to the next unstaging.
     prefix: Mutex<Option<Status>>,
     /// Who publishes waits for one of these.
     locks: Semaphore,
@@ -49,7 +49,7 @@ impl Driver for Fake {
 
     async fn unstage(&self, handle: &str, _: &Path) -> Result<()> {
         self.calls.lock().push(format!("unstage {handle}"));
-        Ok(())
+        self.prefix.lock().take().map_or(Ok(()), Err)
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
@@ -239,7 +239,7 @@ async fn a_restart_of_the_agent_changes_nothing() {
     );
     fixture.calls(&[]).await;
     // As after a start of the machine: all volume data files are there, and no mounts.
-    mounts::unmount_below(&before.path).expect("unmounted");
+    mounts::unmount(&before.path).expect("unmounted");
     fixture.claims = agent(fixture.directory.path(), &fixture.driver);
     fixture.mount_volume("a", "disk").await.expect("ready");
     fixture.calls(&["stage disk", "publish disk"]).await;
@@ -320,7 +320,7 @@ async fn what_a_driver_may_have_left_is_unpublished() {
         return;
     };
     let before = fixture.mount_volume("a", "disk").await.expect("ready");
-    mounts::unmount_below(&before.path).expect("unmounted");
+    mounts::unmount(&before.path).expect("unmounted");
     fixture.claims = agent(fixture.directory.path(), &fixture.driver);
     *fixture.driver.prefix.lock() = Some(Status::internal("busy"));
     fixture
@@ -336,4 +336,25 @@ async fn what_a_driver_may_have_left_is_unpublished() {
         "unstage disk",
     ];
     fixture.calls(&all).await;
+}
+
+/// Otherwise the pod would write into an empty staging directory on the node's own disk.
+#[tokio::test]
+async fn a_volume_that_may_be_unstaged_is_staged_again() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    fixture.mount_volume("a", "disk").await.expect("ready");
+    fixture.calls(&["stage disk", "publish disk"]).await;
+    *fixture.driver.prefix.lock() = Some(Status::deadline_exceeded("late"));
+    fixture.claims.tear_down("a").await.expect("unpublished");
+    fixture.calls(&["unpublish disk", "unstage disk"]).await;
+    fixture.mount_volume("b", "disk").await.expect("ready");
+    assert!(
+        fixture
+            .driver
+            .calls
+            .lock()
+            .contains(&"stage disk".to_owned())
+    );
 }

@@ -48,6 +48,7 @@ impl Claims {
             if let Some(record) = self.records.get(pod_uid, volume).filter(|r| r.begun) {
                 let driver = self.driver(&record.volume_data.driver)?;
                 let target = self.records.paths.target(pod_uid, &record.volume_data);
+                self.records.begin_unpublish(pod_uid, volume);
                 let unpublished = driver.unpublish(&record.volume_data.handle, &target).await;
                 is_done(unpublished)?;
                 // Stops at what is still mounted: the driver is asked again.
@@ -93,6 +94,7 @@ impl Claims {
         };
         let driver = self.driver(&volume_data.driver)?;
         let staging = self.records.paths.staging(&volume_data);
+        self.records.begin_unstage(unique_name);
         let unstaged = driver.unstage(&volume_data.handle, &staging).await;
         is_done(unstaged)?;
         let removed = self.records.remove_staged(&volume_data);
