@@ -18,6 +18,23 @@ use crate::request::Request;
 /// Permission bits of a volume's files unless the pod says otherwise.
 const DEFAULT_MODE: i32 = 0o644;
 
+/// The most that a volume's files hold together. An object has about 1 MiB, but a pod can name one key thousands of times.
+const MAX_MIB: usize = 32;
+
+/// Counts the bytes of files as they are made.
+#[derive(Default)]
+struct Size(usize);
+
+impl Size {
+    fn add(&mut self, bytes: usize) -> Result<(), OperationError> {
+        self.0 += bytes;
+        match self.0 <= MAX_MIB << 20 {
+            true => Ok(()),
+            false => Err(OperationError::TooLarge { max_mib: MAX_MIB }),
+        }
+    }
+}
+
 /// Writes the volume's files, or brings them up to date.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let Request {
@@ -90,10 +107,11 @@ async fn files(
     }
     let projected = volume.projected.clone().unwrap_or_default();
     let mode = projected.default_mode.unwrap_or(DEFAULT_MODE);
-    let mut all = Files::new();
+    let (mut all, mut size) = (Files::new(), Size::default());
     let mut refresh_at: Option<Timestamp> = None;
     for source in projected.sources.iter().flatten() {
         let (files, at) = projection(pod, source, mode, sources, node, tokens).await?;
+        size.add(files.values().map(|file| file.data.len()).sum())?;
         all.extend(files);
         refresh_at = [refresh_at, at].into_iter().flatten().min();
     }
@@ -178,10 +196,11 @@ fn pick(
             .map(|(key, value)| (key.clone(), file(value, mode)))
             .collect());
     }
-    let mut files = Files::new();
+    let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
         match data.get(&item.key) {
             Some(value) => {
+                size.add(value.len())?;
                 files.insert(item.path.clone(), file(value, item.mode.unwrap_or(mode)));
             }
             None if optional => {}
@@ -264,7 +283,7 @@ fn downward(
     mode: i32,
     node: &NodeFields,
 ) -> Result<Files, OperationError> {
-    let mut files = Files::new();
+    let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(selector), _) => fieldref::field(pod, selector, node)?,
@@ -276,6 +295,7 @@ fn downward(
             )?,
             (None, None) => continue,
         };
+        size.add(text.len())?;
         let mode = item.mode.unwrap_or(mode) as u32;
         files.insert(
             item.path.clone(),
@@ -327,5 +347,18 @@ mod tests {
             config_map(&sources, "x", &[], true, 0o644).expect("optional"),
             Files::new()
         );
+    }
+
+    #[test]
+    fn one_key_cannot_fill_the_nodes_memory() {
+        let data = BTreeMap::from([("key".to_owned(), vec![0; 1 << 20])]);
+        let item = |n: usize| KeyToPath {
+            key: "key".into(),
+            path: n.to_string(),
+            mode: None,
+        };
+        let items: Vec<_> = (0..=MAX_MIB).map(item).collect();
+        assert!(pick(&data, &items[1..], false, 0, "config").is_ok());
+        assert!(pick(&data, &items, false, 0, "config").is_err());
     }
 }

@@ -31,6 +31,8 @@ pub enum OperationError {
     ObjectNotFound { kind: &'static str, name: String },
     #[error("{}references non-existent {kind} key: {key}", if *kind == "config" { "configmap " } else { "" })]
     KeyNotFound { kind: &'static str, key: String },
+    #[error("the volume's files exceed {max_mib} MiB together: list fewer items or sources")]
+    TooLarge { max_mib: usize },
     #[error("projected volume source is not supported")]
     UnsupportedProjection,
     #[error("failed to fetch token: {}", api::message(.0))]
