@@ -6,8 +6,8 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rocksdb::{
@@ -25,6 +25,8 @@ pub struct Engine {
     db: DB,
     write_options: WriteOptions,
     block_cache_bytes: usize,
+    /// The first read that failed a checksum.
+    damage: OnceLock<String>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
 }
@@ -91,6 +93,7 @@ impl Engine {
         Ok(Self {
             db,
             write_options,
+            damage: OnceLock::new(),
             block_cache_bytes,
             directory: Directory {
                 path: path.to_owned(),
@@ -108,11 +111,24 @@ impl Engine {
             db: DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?,
             write_options: WriteOptions::default(),
             block_cache_bytes: 0,
+            damage: OnceLock::new(),
             directory: Directory {
                 path: path.to_owned(),
                 retired: AtomicBool::new(false),
             },
         })
+    }
+
+    /// What a read has found damaged, whoever it was for.
+    pub fn damage(&self) -> Option<&String> {
+        self.damage.get()
+    }
+
+    fn read_failed(&self, error: rocksdb::Error) -> EngineError {
+        if error.kind() == rocksdb::ErrorKind::Corruption {
+            self.damage.get_or_init(|| error.to_string());
+        }
+        failed(error)
     }
 
     /// The size of the block cache it was opened with.
@@ -299,7 +315,7 @@ fn get(
     let found = engine
         .db
         .get_pinned_cf_opt(engine.family(family), key, options)
-        .map_err(failed)?;
+        .map_err(|error| engine.read_failed(error))?;
     Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
 }
 
@@ -328,7 +344,7 @@ fn scan(
             Step::Stop => return Ok(()),
         }
     }
-    rows.status().map_err(failed)
+    rows.status().map_err(|error| engine.read_failed(error))
 }
 
 impl Read for Engine {

@@ -264,6 +264,8 @@ pub struct Flusher {
     pub segments: Vec<Segment>,
     /// The segment that was last recorded as the newest.
     pub head: Option<u64>,
+    /// A segment that was cut short under the writer. Its length no longer shows that once it has been written to the end.
+    pub cut_short: Option<u64>,
     /// What is being written; its allocation is reused.
     pub batch: Queue,
     /// The newest that was written: what is queued may be torn, and what it commits with it.
@@ -469,6 +471,9 @@ impl Flusher {
         let mut closing = Vec::new();
         let closing_len = Record::Closed.encode(&mut closing) as u64;
         if let Some(mut appender) = self.active.take() {
+            if appender.segment.is_cut_short()? {
+                self.cut_short = Some(appender.segment.number);
+            }
             if appender.has_space(len + closing_len) {
                 return Ok(appender);
             }

@@ -106,7 +106,7 @@ impl LogHandle {
         let mut restored = false;
         for segment in &mut flusher.segments {
             let (number, path) = (segment.number, self.directory.path_of(segment.number));
-            if segment.file.metadata()?.len() < segment.capacity {
+            if segment.is_cut_short()? || flusher.cut_short == Some(number) {
                 return Err(io::Error::other(format!(
                     "{} was cut short",
                     path.display()

@@ -1,7 +1,7 @@
 //! The log's files: named by number, written with zeros before they are used, reused once purged.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Seek};
+use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -20,6 +20,13 @@ pub struct Segment {
     pub file: File,
     /// Its length, bytes: all of it is there from the start.
     pub capacity: u64,
+}
+
+impl Segment {
+    pub fn is_cut_short(&self) -> io::Result<bool> {
+        // Not by `stat`, after which newer kernels update the file's times with every write.
+        Ok((&self.file).seek(SeekFrom::End(0))? < self.capacity)
+    }
 }
 
 /// The directory that holds the segments.

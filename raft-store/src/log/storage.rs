@@ -81,6 +81,7 @@ impl LogStorage {
                 .collect::<io::Result<_>>()
                 .map_err(OpenError::Log)?,
             head: None,
+            cut_short: None,
             batch: Queue::default(),
             committed,
             sync_time: Duration::ZERO,

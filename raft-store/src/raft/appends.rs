@@ -18,7 +18,6 @@ use super::types::{LogId, TypeConfig};
 use super::verifier::{Unverified, Verifier};
 use crate::limits;
 use crate::peer::{Connection, Kind, Lane, Link, PeerError, decode_append_response, encode_append};
-use crate::planted::{Bug, planted};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
@@ -168,9 +167,6 @@ async fn repeat(
 ) -> Result<Bytes, PeerError> {
     loop {
         sleep(interval).await;
-        if planted(Bug::DropLateHeartbeat) {
-            return Err(PeerError::Timeout);
-        }
         connection.start(Kind::Append, heartbeat.clone())?;
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::ArcSwap;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use super::query::{Condition, LogSummary};
-use super::state_machine::StateMachine;
+use super::relocation::has_spare_voter;
+use super::state_machine::{Applied, StateMachine};
 use super::types::{LogId, TypeConfig};
 use crate::disk::{Disk, is_disk_full};
 use crate::log::{EntryMark, LogHandle};
@@ -98,8 +100,8 @@ impl Integrity {
         }
     }
 
-    /// Checks every second that the log's files are still there. Never returns.
-    pub async fn watch_files(self: &Arc<Self>, raft: &Raft) {
+    /// Checks every second that the log's files are still there, and that no read has found the state damaged. Never returns.
+    pub async fn watch_files(&self, raft: &Raft, view: &ArcSwap<Applied>) {
         loop {
             tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
             let log = self.log.clone();
@@ -112,6 +114,10 @@ impl Integrity {
                     self.end_for_repair(Defect::Unreadable, &format!("the log is damaged: {error}"))
                 }
                 Ok(Ok(false)) | Err(_) => {}
+            }
+            let damage = view.load().snapshot.engine().damage().cloned();
+            if let Some(damage) = damage.filter(|_| has_spare_voter(raft)) {
+                self.end_for_repair(Defect::Unreadable, &damage);
             }
             self.flush_members(raft).await;
         }
@@ -135,7 +141,7 @@ impl Integrity {
             let changed = *metrics.committed_membership_config.log_id();
             metrics.snapshot < changed && changed <= metrics.last_applied
         };
-        if is_due && !self.disk.status().is_low {
+        if is_due && self.disk.has_space_for(limits::DISK_RESERVE_BYTES) {
             // It fails only once Raft has stopped.
             let _ = raft.trigger().snapshot().await;
         }

@@ -289,7 +289,9 @@ async fn verify(
     let prober = &service.prober;
     tokio::join!(
         prober.run(),
-        prober.integrity.watch_files(&prober.raft),
+        prober
+            .integrity
+            .watch_files(&prober.raft, &service.leases.view),
         keep_address(prober, &attributes, leadership),
         service.hash_check.run(options.hash_check_interval),
     );
@@ -353,13 +355,20 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     let millis = |duration: std::time::Duration| duration.as_millis() as u64;
     let (member, timers) = (network.peers.me.member, network.peers.timers);
     let heartbeat = millis(timers.heartbeat);
+    let (response_timeout, vote_timeout) = match planted(Bug::DropLateHeartbeat) {
+        true => (heartbeat, 5 * heartbeat),
+        false => (
+            millis(timers.response_timeout()),
+            millis(timers.vote_timeout()),
+        ),
+    };
     let raft_config = openraft::Config {
         cluster_name: "store".to_owned(),
         // `Election` keeps the time. What is left of these is how long openraft waits for responses (docs/adr/0097).
         enable_tick: false,
-        heartbeat_interval: millis(timers.response_timeout()),
-        election_timeout_min: millis(timers.vote_timeout()),
-        election_timeout_max: millis(timers.vote_timeout()) + 1,
+        heartbeat_interval: response_timeout,
+        election_timeout_min: vote_timeout,
+        election_timeout_max: vote_timeout + 1,
         // A member that is repaired begins with an empty log. `Verifier` holds back any other whose log went back.
         allow_log_reversion: Some(!planted(Bug::IgnoreReversion)),
         // Checkpoints follow the log's size, not its number of entries.

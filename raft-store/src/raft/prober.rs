@@ -193,6 +193,7 @@ impl Prober {
         let members = self.members.lock();
         let heard = members
             .values()
+            .filter(|member| member.responds)
             .filter_map(|member| member.report.caller_urls.clone());
         let (_, mut urls) = heard.chain(own).max()?;
         urls.sort();

@@ -47,13 +47,6 @@ fn simulate(seed: u64) -> bool {
         false => tempfile::tempdir(),
     };
     let dir = dir.expect("a directory is made");
-    if let Some(filter) = variable("SIM_LOG") {
-        let filter = tracing_subscriber::EnvFilter::new(filter);
-        let log = tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .without_time();
-        log.init();
-    }
     // Tokio would catch a failed assertion of openraft, and a restart would hide it.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -119,6 +112,13 @@ fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, S
 fn seeds() {
     if let Some(seed) = variable("SIM_SEED") {
         let seed = seed.parse().expect("a number");
+        if let Some(filter) = variable("SIM_LOG") {
+            let filter = tracing_subscriber::EnvFilter::new(filter);
+            let log = tracing_subscriber::fmt()
+                .with_env_filter(filter)
+                .without_time();
+            log.init();
+        }
         // A fresh thread: nothing that happened before on this one tells.
         let run = std::thread::spawn(move || simulate(seed));
         assert!(run.join().is_ok_and(|good| good), "seed {seed} failed");
@@ -181,7 +181,7 @@ fn planted_bugs_are_found() {
         ("admit-clone", "clone"),
         ("trust-missing-log", "remove-log"),
         ("ignore-reversion", "revert"),
-        ("drop-late-heartbeat", "distance"),
+        ("drop-late-heartbeat", "far-witness"),
         ("vote-during-repair", "no-vote-during-repair"),
     ] {
         let (good, said) = child(1, 0, scenario, Some(bug));

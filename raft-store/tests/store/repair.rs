@@ -115,3 +115,30 @@ async fn one_of_two_voters_comes_back_at_a_new_address() {
     }
     cluster.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
+    let mut cluster = Cluster::found(3).await;
+    let value = "a value in a block";
+    put(cluster.member(0), "a", value).await;
+    cluster.shutdown(0).await;
+    for entry in fs::read_dir(cluster.configs[0].data_dir.join("state")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes
+            .windows(value.len())
+            .position(|part| part == value.as_bytes())
+        {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    cluster.start(0).await;
+    assert!(cluster.member(0).hash_kv(0).await.is_err());
+    let why = within(cluster.member(0).ended()).await;
+    assert!(cluster.member(0).needs_repair(), "{why}");
+    cluster.shutdown(0).await;
+    cluster.start(0).await;
+    assert_eq!(get(cluster.member(0), "a").await.unwrap().0, value);
+    cluster.close().await;
+}
