@@ -10,7 +10,7 @@ use regex::Regex;
 const PATTERNS: [&str; 13] = [
     // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
     r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
-    r#"(?<keep>executable file |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
+    r#"(?<keep>executable file |command timed out: |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
     // A part of an object that the API rejected.
     r"(?<keep>Invalid value: )[{\[].*",
     r#"(?<keep>https?://[^\s"?]+\?)[^\s"]+"#,

@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use api_machinery::ObjectExt;
 use serde_json::Value;
 
+use super::condition;
 use crate::row::{Level, Row, key};
 
 pub fn service(row: Row, service: &Value) -> Row {
     let (spec, external) = (&service["spec"], external_addresses(service));
     let kind = spec.text(&["type"]);
-    let row = match kind == "LoadBalancer" && external.is_empty() {
-        true => row
+    let row = match condition(service, "xebec.io/Announced", "False") {
+        _ if kind == "LoadBalancer" && external.is_empty() => row
             .status(Level::Warning, "Pending")
             .why("it has no external address"),
-        false => row.status(Level::Ok, "Active"),
+        Some(why) => row.status(Level::Warning, "Not announced").why(why),
+        None => row.status(Level::Ok, "Active"),
     };
     let ports = spec.list(&["ports"]).iter().map(|port| {
         let node_port = port
