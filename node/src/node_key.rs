@@ -8,7 +8,6 @@ use std::path::Path;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use k8s_openapi::api::core::v1::Node;
-use node_core::error::NameTaken;
 
 /// On Nodes and certificate requests: the public key, in hexadecimal digits.
 pub(crate) const ANNOTATION: &str = "xebec.io/node-key";

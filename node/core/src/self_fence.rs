@@ -31,7 +31,7 @@ pub struct Contact(Arc<Mutex<Instant>>);
 
 impl Contact {
     /// Counts from now on.
-    pub fn new() -> Contact {
+    pub fn now() -> Contact {
         Contact(Arc::new(Mutex::new(Instant::now())))
     }
 
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_refused_lease_ends_pods_only_once_the_cluster_has_given_the_node_up() {
         let check = |node: Value, expected: i64| {
-            let (contact, now) = (Contact::new(), Timestamp::UNIX_EPOCH);
+            let (contact, now) = (Contact::now(), Timestamp::UNIX_EPOCH);
             contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
             contact.read_node(
                 &serde_json::from_value(node).expect("a node"),
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn contact_puts_the_end_off() {
-        let contact = Contact::new();
+        let contact = Contact::now();
         let silent = |seconds| {
             let requested_at = Instant::now().checked_sub(Duration::from_secs(seconds));
             contact.made(requested_at.expect("the machine has run for longer"));

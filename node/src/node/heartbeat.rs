@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use health::Problem;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::jiff;
 use kube::api::{Api, Patch, PatchParams};

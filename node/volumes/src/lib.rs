@@ -321,6 +321,3 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, OperationError> {
     tokio::task::spawn_blocking(work).await?
 }
-
-/// What volumes are made of, shared by all pods.
-pub type SharedVolumes = Arc<Volumes>;

@@ -7,12 +7,9 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use indexmap::IndexMap;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, EnvVar, EnvVarSource, PersistentVolumeClaim, Pod, Secret,
-};
+use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, Pod};
 use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
 use node_core::{fieldref, spec};
@@ -263,6 +260,10 @@ fn one_service(service: &ServiceInfo, variables: &mut Variables) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::ConfigMap;
+
     use super::*;
     use serde_json::{Value, json};
 

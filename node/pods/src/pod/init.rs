@@ -78,6 +78,7 @@ fn ordinary(
     now: Timestamp,
     actions: &mut Vec<Action>,
 ) -> Progress {
+    let restarts = spec::restarts_when_unhealthy(pod, container);
     match last {
         Some(c) if c.state == State::Running => {
             resize::decide(pod, container, c, observed, actions);
@@ -85,11 +86,8 @@ fn ordinary(
         }
         Some(c) if c.state == State::Exited && observed.has_successor(c) => {}
         // The kernel may have killed only a child of its shell.
-        Some(c) if c.succeeded() && c.reason == "OOMKilled" => {
-            if !spec::restarts_when_unhealthy(pod, container) {
-                return Progress::Failed;
-            }
-        }
+        Some(c) if c.succeeded() && c.reason == "OOMKilled" && restarts => {}
+        Some(c) if c.succeeded() && c.reason == "OOMKilled" => return Progress::Failed,
         Some(c) if c.succeeded() => return Progress::Initialized,
         Some(c) if c.failed() && !spec::restarts_after(pod, container, c.exit_code) => {
             return Progress::Failed;

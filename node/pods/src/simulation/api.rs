@@ -37,7 +37,7 @@ impl State {
                 .metadata
                 .resource_version
                 .get_or_insert_default();
-            *version = (version.parse().unwrap_or(0) + 1).to_string();
+            *version = (version.parse::<u64>().unwrap_or(0) + 1).to_string();
             self.send(Event::Apply(self.pods[uid].pod.clone()));
         }
     }

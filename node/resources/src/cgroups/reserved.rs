@@ -3,7 +3,7 @@
 //! Upstream: `pkg/kubelet/cm/node_container_manager_linux.go`, which has no defaults.
 
 use node_core::config::{AgentConfig, CpuManagerPolicy, KubeletConfig, Reserved};
-use node_core::thresholds::Resource;
+use node_core::thresholds::Signal;
 
 use crate::cgroups::root_pid_limit;
 use crate::machine::Machine;

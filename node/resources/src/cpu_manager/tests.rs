@@ -219,7 +219,7 @@ fn assert_invariants(
             all.insert((*number, container.name.clone()), cpus.set);
         }
         let of_pod = union(&of_pod);
-        assert!(of_pod.len() as i64 * 1000 <= resources::requested(pod, "cpu"));
+        assert!(of_pod.len() as i64 * 1000 <= requirements::requested(pod, "cpu"));
         owned = &owned | &of_pod;
     }
     assert_eq!(owned, policy.topology.cpus, "a CPU is lost");

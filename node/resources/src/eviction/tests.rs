@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use node_core::thresholds::{Resource, Signal, Supply, Thresholds};
 use k8s_openapi::api::core::v1::Pod;
 use node_core::config::KubeletConfig;
 use node_core::spec;
+use node_core::thresholds::{Resource, Signal, Supply, Thresholds};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

@@ -387,7 +387,9 @@ async fn lose_containers(agent_dir: PathBuf) {
     let third = create(&agent.cri, &pod.sandbox, config, web("three")).await;
     let behind_cri = ["tasks", "start", "--detach", "--null-io", &third];
     ctr(&agent.socket(), &behind_cri).await.expect("a task");
-    agent.cri.remove_container(&third).await.expect("removed");
+    super::recovery::remove_container(&agent.cri, &third)
+        .await
+        .expect("removed");
     assert_eq!(api.live_tasks().await.expect("tasks"), live);
     remove(&agent.cri, &[pod]).await;
     agent.stop().await;

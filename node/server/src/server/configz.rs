@@ -10,7 +10,6 @@ use component_helpers::{Quantity, QuantityFormat, format_duration};
 use jiff::SignedDuration;
 use k8s_openapi::jiff;
 use node_core::config::{AgentConfig, Pem, fixed};
-use node_pods::static_pods;
 use node_resources::cgroups::Driver;
 use node_resources::cgroups::reserved::Reserve;
 use node_runtime::cri;
