@@ -1,83 +1,62 @@
 //! The metrics of device plugins, DRA drivers and the pod-resources API.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
+use component_metrics::Component::Kubelet;
+use component_metrics::{CounterVec, HistogramVec};
 use tonic::Code;
 
-use super::{code_name, times};
+use super::{SHORT_BUCKETS, code_name};
 
-type Labels = Vec<(&'static str, String)>;
-
-struct Metrics {
-    registrations: Family<Labels, Counter>,
-    allocations: Family<Labels, Histogram>,
-    pod_resources: Family<Labels, Counter>,
-    dra_operations: Family<Labels, Histogram>,
-    dra_calls: Family<Labels, Histogram>,
-}
-
-static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
-    registrations: Family::default(),
-    allocations: times(),
-    pod_resources: Family::default(),
-    dra_operations: times(),
-    dra_calls: times(),
-});
-
-pub(super) fn register(all: &mut Registry) {
-    let name = "kubelet_device_plugin_registration";
-    let help = "Registrations of device plugins";
-    all.register(name, help, METRICS.registrations.clone());
-    let name = "kubelet_device_plugin_alloc_duration_seconds";
-    let help = "Duration of a device plugin's Allocate";
-    all.register(name, help, METRICS.allocations.clone());
-    let name = "kubelet_pod_resources_endpoint_requests";
-    let help = "Requests to the pod-resources API";
-    all.register(name, help, METRICS.pod_resources.clone());
-    let name = "dra_operations_duration_seconds";
-    let help = "Time to prepare or unprepare the claims of a pod";
-    all.register(name, help, METRICS.dra_operations.clone());
-    let name = "dra_grpc_operations_duration_seconds";
-    let help = "Duration of calls to DRA drivers";
-    all.register(name, help, METRICS.dra_calls.clone());
-}
+static REGISTRATIONS: CounterVec<1> = Kubelet.counter(
+    "kubelet_device_plugin_registration_total",
+    "Registrations of device plugins",
+    ["resource_name"],
+);
+static ALLOCATIONS: HistogramVec<1> = Kubelet.histogram(
+    "kubelet_device_plugin_alloc_duration_seconds",
+    "Duration of a device plugin's Allocate",
+    ["resource_name"],
+    &SHORT_BUCKETS,
+);
+static POD_RESOURCES: CounterVec<1> = Kubelet.counter(
+    "kubelet_pod_resources_endpoint_requests_total",
+    "Requests to the pod-resources API",
+    ["server_api_version"],
+);
+static DRA_OPERATIONS: HistogramVec<2> = Kubelet.histogram(
+    "dra_operations_duration_seconds",
+    "Time to prepare or unprepare the claims of a pod",
+    ["is_error", "operation_name"],
+    &SHORT_BUCKETS,
+);
+static DRA_CALLS: HistogramVec<3> = Kubelet.histogram(
+    "dra_grpc_operations_duration_seconds",
+    "Duration of calls to DRA drivers",
+    ["driver_name", "grpc_status_code", "method_name"],
+    &SHORT_BUCKETS,
+);
 
 pub fn registered(resource: &str) {
-    let labels = vec![("resource_name", resource.into())];
-    METRICS.registrations.get_or_create(&labels).inc();
+    REGISTRATIONS.with([resource]).inc();
 }
 
 pub fn allocated(resource: &str, took: Duration) {
-    let labels = vec![("resource_name", resource.into())];
-    let time = METRICS.allocations.get_or_create(&labels);
-    time.observe(took.as_secs_f64());
+    ALLOCATIONS.with([resource]).observe(took.as_secs_f64());
 }
 
 pub fn pod_resources_requested() {
-    let labels = vec![("server_api_version", "v1".into())];
-    METRICS.pod_resources.get_or_create(&labels).inc();
+    POD_RESOURCES.with(["v1"]).inc();
 }
 
 pub fn dra_operation(name: &str, failed: bool, took: Duration) {
-    let labels = vec![
-        ("is_error", failed.to_string()),
-        ("operation_name", name.into()),
-    ];
-    let time = METRICS.dra_operations.get_or_create(&labels);
-    time.observe(took.as_secs_f64());
+    DRA_OPERATIONS
+        .with([&failed.to_string(), name])
+        .observe(took.as_secs_f64());
 }
 
 pub fn dra_called(driver: &str, method: String, code: Code, took: Duration) {
-    let labels = vec![
-        ("driver_name", driver.into()),
-        ("grpc_status_code", code_name(code)),
-        ("method_name", method),
-    ];
-    let time = METRICS.dra_calls.get_or_create(&labels);
-    time.observe(took.as_secs_f64());
+    DRA_CALLS
+        .with([driver, &code_name(code), &method])
+        .observe(took.as_secs_f64());
 }

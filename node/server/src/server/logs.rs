@@ -56,9 +56,7 @@ enum NoLogError {
 }
 
 fn flag(value: &Option<String>) -> bool {
-    value
-        .as_deref()
-        .is_some_and(|v| !matches!(v, "false" | "0"))
+    value.as_deref().is_some_and(component_helpers::query_bool)
 }
 
 impl LogQuery {

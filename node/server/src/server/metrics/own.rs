@@ -20,6 +20,7 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     let (containers, sandboxes) =
         tokio::try_join!(cri.list_containers(&[]), cri.list_sandboxes(&[]))?;
     let pods = context.pods.list();
+    metrics::register();
     let mut text = super::with_process(Component::Kubelet);
     let mut one = |name: &str, help: &str, labels: &[(&str, &str)], value: f64| {
         text.family(name, Gauge, help);
@@ -74,7 +75,6 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     claims::write(&mut text, context, &pods).await;
     denied_packets(&mut text, context).await;
     Component::Proxy.write(&mut text);
-    text.open_metrics(&metrics::text());
     Ok(text.finish())
 }
 
