@@ -210,7 +210,10 @@ impl Election {
             .is_some_and(|stood| stood.elapsed() < peers.round_trip());
         let yields = !crosses
             || (request.last_log_id, request.vote.leader_id.voted_for) > (last, peers.me.member);
-        let could_win = request.last_log_id >= last && request.vote >= vote;
+        // Nobody verifies a leader, so a candidate whose log went back must not become one.
+        let had = self.prober.durable(request.vote.leader_id.voted_for).index;
+        let is_whole = request.last_log_id.map_or(0, |id| id.index) >= had;
+        let could_win = is_whole && request.last_log_id >= last && request.vote >= vote;
         let granted = could_win && yields && !self.lease_holds() && self.candidacy.support(request);
         if granted {
             self.times.lock().supported_other = Instant::now();

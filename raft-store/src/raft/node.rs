@@ -261,13 +261,13 @@ async fn start(
         leadership.clone(),
     ));
     let (lessor, proposals, config) = (parts.lessor, parts.proposals, parts.config);
-    let (due, kept) = (parts.checkpoint_due, parts.log_kept);
+    let (due, kept, sole_voter) = (parts.checkpoint_due, parts.log_kept, parts.sole_voter);
     let (sender, leads, mut followed) = (parts.leadership, parts.leads, parts.followed);
     work.spawn(async move {
         tokio::select! {
             () = lessor.run(leadership.clone(), proposals) => {}
             () = checkpoint(&raft, &due, &*kept) => {}
-            () = watch_members(&raft, &peers, followed.removed.clone()) => {}
+            () = watch_members(&raft, &peers, followed.removed.clone(), &sole_voter) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
             () = take_care(&raft, &reconfigure, config.heartbeat) => {}
             () = service.failover.run() => {}

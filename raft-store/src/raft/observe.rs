@@ -65,6 +65,7 @@ pub async fn watch_members(
     raft: &Raft,
     peers: &Peers,
     mut removed: watch::Receiver<BTreeSet<u64>>,
+    sole_voter: &AtomicBool,
 ) {
     let mut metrics = raft.server_metrics();
     let mut known = None;
@@ -74,6 +75,10 @@ pub async fn watch_members(
         removed.borrow_and_update();
         if known.as_ref() != Some(&now) || more_removed {
             set_members(raft, peers, &removed);
+            // The log sees only entries, and a snapshot may bring more voters.
+            if now.membership().voter_ids().count() > 1 {
+                sole_voter.store(false, Ordering::SeqCst);
+            }
             known = Some(now);
         }
         tokio::select! {
