@@ -27,7 +27,7 @@ export function rowsOf(kind) {
 
 /** A pod of a workload is left out: the workload names its cause. */
 function allProblems() {
-  const kinds = ["Master", "Settings", "Certificate", "Node", "Workload", "Pod", "Service", "Ingress"];
+  const kinds = ["Master", "Redundancy", "Settings", "Certificate", "Node", "Workload", "Pod", "Service", "Ingress"];
   return kinds.flatMap(rowsOf).filter((row) => needsAttention(row) && !(row.kind === "Pod" && WORKLOADS.includes(find(row.owner)?.kind)));
 }
 

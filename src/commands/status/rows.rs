@@ -47,6 +47,15 @@ pub async fn all(
         let settings = Row::new("Settings", "masters").status(Level::Warning, "Differ");
         rows.push(settings.why(differences.join("\n")));
     }
+    let redundancy = masters.as_deref().ok().and_then(super::redundancy::of);
+    if let Some(view) = redundancy.filter(|view| !view.problems.is_empty()) {
+        let lines = view
+            .problems
+            .iter()
+            .map(|(who, problem)| format!("{who}: {problem}"));
+        let row = Row::new("Redundancy", "masters").status(Level::Warning, "Reduced");
+        rows.push(row.why(Vec::from_iter(lines).join("\n")));
+    }
     let masters = masters.map(|masters| masters.iter().flat_map(of_master).collect());
     for (kind, found) in [("Master", masters), ("Certificate", certificates)] {
         rows.extend(found.unwrap_or_else(|error| vec![notice(kind, &error)]));
