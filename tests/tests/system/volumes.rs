@@ -2,5 +2,6 @@
 
 mod csi;
 mod databases;
+mod details;
 mod local;
 mod scheduling;

@@ -92,7 +92,11 @@ pub(super) fn ensure(
 }
 
 fn take_over(path: &Path, root: &Path) -> Result<(), LinkError> {
-    let mounted = mounts::below(&path.canonicalize()?).map_err(io::Error::other)?;
+    let real = path.canonicalize()?;
+    if root.starts_with(&real) {
+        return Err(io::Error::other("it holds the data directory").into());
+    }
+    let mounted = mounts::below(&real).map_err(io::Error::other)?;
     if let Some(mount) = mounted.into_iter().next() {
         return Err(LinkError::Mounted(mount.point));
     }

@@ -1,0 +1,83 @@
+//! Details of a node that programs rely on: modes and paths in volumes, the kubelet's directory after a change-over, compressed image
+//! archives, and allocatable storage. Needs root.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Cluster, contains, eventually, run};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const OBJECTS: &str = r#"---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: app}, data: {key: text}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: app}
+spec:
+  securityContext: {fsGroup: 2000}
+  imagePullSecrets: [{name: missing}]
+  containers:
+  - name: good
+    image: xebec-example:1
+    command: [sleep, '3600']
+    volumeMounts: [{name: config, mountPath: /config}, {name: empty, mountPath: /empty}, {name: kubelet, mountPath: /kubelet}]
+  - name: bad
+    image: xebec-example:1
+    env: [{name: TENANT, value: ""}]
+    volumeMounts: [{name: data, mountPath: /data, subPathExpr: $(TENANT)}]
+  volumes:
+  - {name: config, configMap: {name: app, items: [{key: key, path: ./file}]}}
+  - {name: empty, projected: {sources: [{}]}}
+  - {name: kubelet, hostPath: {path: /var/lib/kubelet}}
+  - {name: data, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}}}}
+"#;
+
+#[test]
+fn a_node_looks_as_programs_expect_it() -> Result<()> {
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    let shows = |command: &str, expected: &str| {
+        eventually(command, TIMEOUT, || {
+            contains(&kubectl.run(command)?, expected)
+        })
+    };
+    let allocatable =
+        || kubectl.run("get node node-1 -o jsonpath={.status.allocatable.ephemeral-storage}");
+    let before = allocatable()?;
+
+    let script = "mkdir -p /var/lib/old/pods/old; touch /var/lib/old/cpu_manager_state; rm -f /var/lib/kubelet; \
+        mv -T /var/lib/old /var/lib/kubelet || true; zstd -q example.tar; echo text >damaged.tgz; touch -d yesterday list.txt";
+    let mut shell = Command::new("sh");
+    shell.current_dir(cluster.data_dir().join("agent/images"));
+    run(shell.args(["-ec", script]), "")?.ok()?;
+    eventually("the node has caught up", TIMEOUT, || {
+        ensure!(std::path::Path::new("/var/lib/kubelet").is_symlink());
+        let record = cluster
+            .data_dir()
+            .join("agent/containerd/root/xebec-imported.json");
+        contains(&std::fs::read_to_string(record)?, "example.tar.zst")?;
+        let health = kubectl.fail("get --raw /api/v1/nodes/node-1/proxy/healthz", "")?;
+        contains(&health, "cannot import damaged.tgz")?;
+        contains(&health, "list.txt is not imported")
+    })?;
+
+    eventually("the pod is created", TIMEOUT, || {
+        kubectl.run_with("apply -f -", OBJECTS)
+    })?;
+    let stat = "exec app -c good -- stat -c %a:%g /config /config/file /empty";
+    shows(stat, "2777:2000\n777:2000\n3777:2000")?;
+    shows(
+        "exec app -c good -- ls /kubelet/device-plugins",
+        "kubelet.sock",
+    )?;
+    shows(
+        "get pod app -o jsonpath={..waiting.message}",
+        "missing value for",
+    )?;
+    shows("events --for pod/app", "FailedToRetrieveImagePullSecret")?;
+    eventually("the volume lowers the allocatable storage", TIMEOUT, || {
+        ensure!(allocatable()? != before, "{before}");
+        Ok(())
+    })
+}
