@@ -111,6 +111,9 @@ impl Redundancy {
     pub fn summary(&self) -> String {
         let answer = match (self.voters, self.failure_tolerance()) {
             (1, _) => return "the only voting master must not fail".to_owned(),
+            _ if self.healthy_voters <= self.voters / 2 => {
+                "there is no healthy majority".to_owned()
+            }
             (_, 0) => "no master may fail now".to_owned(),
             (_, 1) => "one master may fail".to_owned(),
             (_, many) => format!("{many} masters may fail"),
@@ -141,7 +144,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         problem(
             "repair",
             format!("it is replacing its data, because {}", repair.cause),
-            "keep all members running until it has finished",
+            "keep all members running until it has finished; without a healthy majority, see docs/disaster-recovery.md",
         )
     } else if !member.responds {
         problem(
