@@ -90,12 +90,12 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     let is_known = known(&agent);
     for (name, path) in entries(node_network::NETNS_DIR) {
         if name.starts_with("cni-") && is_known(&name) {
-            cleanup_mount_point(&path).map_err(io::Error::other)?;
+            cleanup_mount_point(&path)?;
         }
     }
     node_runtime::containerd::remove_state(&agent)?;
     for folder in folders_with_own_mounts(&agent) {
-        node_volumes::release(&folder).map_err(io::Error::other)?;
+        node_volumes::release(&folder)?;
     }
     node_volumes::unlink_kubelet_dir(&agent)?;
     let cgroups = Cgroups::detect(Driver::Cgroupfs);

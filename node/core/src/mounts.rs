@@ -6,10 +6,13 @@
 mod error;
 
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, MsFlags};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::Mode;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use node_io::same_file;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -17,10 +20,14 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 pub use error::{Cause, MountError};
 
 const NONE: Option<&str> = None;
+const DETACH: MntFlags = MntFlags::MNT_DETACH.union(MntFlags::UMOUNT_NOFOLLOW);
 
 /// A line of the kernel's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
+    id: u64,
+    /// The id of the mount that this one is in or on.
+    parent: u64,
     pub point: PathBuf,
     /// Which part of the file system is seen there: `/` is all of it.
     pub root: PathBuf,
@@ -80,6 +87,8 @@ fn parse(line: &str) -> Option<Mount> {
         options.is_some_and(|o| o.split(',').any(|o| o == "ro" || o == "emergency_ro"))
     };
     Some(Mount {
+        id: own.first()?.parse().ok()?,
+        parent: own.get(1)?.parse().ok()?,
         point: unescape(own.get(4)?).into(),
         root: unescape(own.get(3)?).into(),
         source: unescape(of_all.get(1)?),
@@ -167,19 +176,23 @@ pub fn unmount_below(directory: &Path) -> Result<(), MountError> {
 
 /// Unmounts the outermost of these mounts, which takes the others along. One that fails does not keep the rest mounted.
 fn unmount_trees(mounts: &[Mount]) -> Result<(), MountError> {
-    let mut points: Vec<&Path> = mounts.iter().map(|mount| &*mount.point).collect();
-    points.sort();
-    let (mut rest, mut outcome) = (&points[..], Ok(()));
-    while let Some(root) = rest.first() {
-        let size = rest.partition_point(|point| point.starts_with(root));
-        outcome = outcome.and(match rest[1..size].first() {
+    let mut mounts: Vec<&Mount> = mounts.iter().collect();
+    mounts.sort_by_key(|mount| &mount.point);
+    let (mut rest, mut outcome) = (&mounts[..], Ok(()));
+    while let Some(root) = rest.first().map(|mount| &mount.point) {
+        let tree;
+        (tree, rest) = rest.split_at(rest.partition_point(|mount| mount.point.starts_with(root)));
+        // Below a directory that is bound to itself, such as `/run/netns`, the table also lists a hidden copy of each mount.
+        let first_child = tree
+            .iter()
+            .find(|mount| tree.iter().any(|other| other.id == mount.parent));
+        outcome = outcome.and(match first_child {
             None => detach(root),
             // The lower of two stacked mounts has no path by which it could be made private.
-            Some(next) if next == root => remove_busy_mount_point(root),
+            Some(child) if child.point == *root => remove_busy_mount_point(root),
             Some(_) => remove_busy_mount_point(root)
                 .or_else(|_| make_private(root).and_then(|()| detach(root))),
         });
-        rest = &rest[size..];
     }
     outcome
 }
@@ -197,10 +210,21 @@ fn remove_busy_mount_point(point: &Path) -> Result<(), MountError> {
         let root = Path::new("/");
         unshare(CloneFlags::CLONE_NEWNS).map_err(unmount_error(point))?;
         make_private(root)?;
-        for mount in below(root)?.into_iter().filter(is_here) {
-            detach(&mount.point)?;
+        let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
+        let directory = open(point.parent().unwrap_or(root), flags, Mode::empty());
+        let directory = directory.map_err(unmount_error(point))?;
+        let here: Vec<Mount> = below(root)?.into_iter().filter(is_here).collect();
+        for Mount { point, .. } in &here {
+            while at(point)?.is_some() {
+                // A hidden copy is reached by unmounting what hides it.
+                let mut above = point.ancestors().filter(|path| *path != root);
+                if !above.any(|path| nix::mount::umount2(path, DETACH).is_ok()) {
+                    return Err(unmount_error(point)(nix::Error::EBUSY));
+                }
+            }
         }
-        remove_mount_point(point)
+        let by_descriptor = format!("/proc/self/fd/{}", directory.as_raw_fd());
+        remove_mount_point(&Path::new(&by_descriptor).join(point.file_name().unwrap_or_default()))
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, in_own_namespace);
@@ -239,7 +263,7 @@ fn remove_mount_point(path: &Path) -> Result<(), MountError> {
 }
 
 fn detach(point: &Path) -> Result<(), MountError> {
-    match nix::mount::umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+    match nix::mount::umount2(point, DETACH) {
         // It was the propagated copy of a mount that has just been unmounted.
         Err(_) if at(point)?.is_none() => Ok(()),
         outcome => outcome.map_err(unmount_error(point)),
@@ -327,6 +351,8 @@ mod tests {
             "mount --bind host data/pod/v; disk host; disk host/a",
             "touch data/pod/v/hidden; mount --bind host data/pod/v; disk host/a",
             "mkdir alias; mount --bind data alias; mount --bind host data/pod/v; disk host/a",
+            "mount --bind data data; disk host/a; mount --bind host data/pod/v",
+            "mount --bind data data; mount --bind host data/pod/v; disk host",
             "disk host/a; mount --rbind . data/pod/v",
         ];
         // Nothing that this thread mounts outlives it.

@@ -48,3 +48,10 @@ impl From<MountError> for Status {
         Status::internal(error.to_string())
     }
 }
+
+/// For commands, which print an error's sources too: the text already has its cause.
+impl From<MountError> for io::Error {
+    fn from(error: MountError) -> io::Error {
+        io::Error::other(error.to_string())
+    }
+}

@@ -90,7 +90,7 @@ fn clear(state: &Path) -> io::Result<()> {
     let Ok(state) = state.canonicalize() else {
         return Ok(());
     };
-    mounts::unmount_below(&state).map_err(io::Error::other)?;
+    mounts::unmount_below(&state)?;
     for bundle in bundles(&state) {
         remove_tree(&Path::new(RUNC_STATE).join(bundle.file_name()))?;
         // Several containers share a shim's socket.
@@ -114,8 +114,8 @@ pub fn remove_state(agent_dir: &Path) -> io::Result<()> {
     if same_file(&state, &former) {
         // 0.2.0 may have mounted root filesystems by this path.
         let former = former.canonicalize()?;
-        mounts::unmount_below(&former).map_err(io::Error::other)?;
-        mounts::cleanup_mount_point(&former).map_err(io::Error::other)?;
+        mounts::unmount_below(&former)?;
+        mounts::cleanup_mount_point(&former)?;
     }
     clear(&state)?;
     // Other agents may still use it.

@@ -96,7 +96,7 @@ fn take_over(path: &Path, root: &Path) -> Result<(), LinkError> {
     if root.starts_with(&real) {
         return Err(io::Error::other("it holds the data directory").into());
     }
-    let mounted = mounts::below(&real).map_err(io::Error::other)?;
+    let mounted = mounts::below(&real).map_err(io::Error::from)?;
     if let Some(mount) = mounted.into_iter().next() {
         return Err(LinkError::Mounted(mount.point));
     }
