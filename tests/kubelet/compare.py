@@ -74,6 +74,9 @@ class Suite:
 def differences(theirs: Facts, ours: Facts) -> list[str]:
     """A step that fails on both sides has tested nothing, and counts as a difference too."""
     keys = [key for key in sorted(theirs | ours) if theirs.get(key) != ours.get(key) or re.match(r"\w+ (timeout|error)", key)]
+    # One line is enough for a container that runs on only one side.
+    absent = tuple(key.removesuffix("cmdline") for key in theirs.keys() ^ ours.keys() if key.endswith(".cmdline"))
+    keys = [key for key in keys if key.endswith(".cmdline") or not key.startswith(absent)]
     return [f"{key}: {theirs.get(key)!r} => {ours.get(key)!r}" for key in keys]
 
 

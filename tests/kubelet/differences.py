@@ -15,4 +15,10 @@ class Expected:
         return bool(re.search(self.scenarios, scenario) and re.search(self.line, line))
 
 
-EXPECTED: list[Expected] = []
+EXPECTED = [
+    Expected("A container's `lastState`", "", r"^end container.\w+.lastState.*: None =>"),
+    Expected("A container's `lastState`", "sandbox-dies|all-die", r"^later container.(init|sidecar).lastState.*: None =>"),
+    Expected("A container's `lastState`", "never-new-image", r"^later container.main.lastState.*: None =>"),
+    Expected("A lost sandbox with `OnFailure`", "^(init|sidecar)-onfailure-sandbox-dies", r"^(later|end) (?!timeout|error|host.leftovers)"),
+    Expected("A pod that is deleted by force while its node is stopped", "hostpath-pv-subpath-forced", r"^end (host|timeout).* => (None|'')$"),
+]
