@@ -79,7 +79,11 @@ impl Extension for Masters {
 
 impl Masters {
     /// This handler, and those for certificates and settings.
-    pub fn into_extensions(self, current: settings::Current) -> Vec<Arc<dyn Extension>> {
+    pub fn into_extensions(
+        self,
+        current: settings::Current,
+        interface: Option<String>,
+    ) -> Vec<Arc<dyn Extension>> {
         let store = self.store.clone();
         let certificates = CertificatesApi {
             store: store.clone(),
@@ -89,7 +93,11 @@ impl Masters {
         vec![
             Arc::new(self),
             Arc::new(certificates),
-            Arc::new(settings::Api { store, current }),
+            Arc::new(settings::Api {
+                store,
+                current,
+                interface,
+            }),
         ]
     }
 

@@ -282,7 +282,8 @@ async fn start(
         store: store.clone(),
         server: server.to_owned(),
     };
-    let extensions = extension.into_extensions(settings.clone());
+    let extensions =
+        extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
     config.local_storage &= !record.disable_local_storage;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);

@@ -1,7 +1,7 @@
 //! The API under `/xebec/settings`: GET lists the settings, POST changes them, and POST at `promote` makes a copy the cluster itself.
 //! It is for administrators: no default role names the path.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
 use async_trait::async_trait;
@@ -28,6 +28,8 @@ pub struct Listing {
 pub struct Api {
     pub store: Store,
     pub current: Current,
+    /// This master's `--network-interface`.
+    pub interface: Option<String>,
 }
 
 #[async_trait]
@@ -67,7 +69,12 @@ impl Api {
     async fn change(&self, body: &[u8], user: &str) -> Result<Record> {
         let change = serde_json::from_slice(body)?;
         self.update(|record| {
+            let before = record.settings.api_vip;
             record.change(&change, user, Timestamp::now())?;
+            if let Some(vip) = record.settings.api_vip.filter(|vip| Some(*vip) != before) {
+                node::VirtualIp::check(vip, self.interface.as_deref())
+                    .map_err(|error| anyhow!("api-vip: this master could not hold it: {error}"))?;
+            }
             self.check_addresses(&record.settings)
         })
         .await

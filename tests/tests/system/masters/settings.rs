@@ -77,6 +77,8 @@ fn neither_a_replacement_nor_a_restore_changes_a_setting() -> Result<()> {
             .is_empty()
     );
 
+    let elsewhere = on(&first, "cluster settings --set api-vip=192.0.2.1");
+    contains(&format!("{elsewhere:?}"), "could not hold it")?;
     on(&first, "cluster settings --set network-backend=routes")?;
     for loses_its_store in [false, true] {
         eventually("the master has the change", WAIT_TIMEOUT, || {
