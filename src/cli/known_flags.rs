@@ -73,7 +73,8 @@ impl KnownFlags {
     /// Flags that clap handles at once instead of running anything.
     pub fn answered(name: &str) -> Option<&'static str> {
         match name {
-            "h" | "help" => Some("--help"),
+            "h" => Some("-h"),
+            "help" => Some("--help"),
             "V" | "version" => Some("--version"),
             _ => None,
         }

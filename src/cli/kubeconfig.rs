@@ -15,7 +15,7 @@ pub struct KubeconfigArgs {
     /// Also write the admin kubeconfig here [default with a mode or group: /etc/xebec/admin.kubeconfig].
     #[arg(long, value_name = "FILE")]
     write_kubeconfig: Option<PathBuf>,
-    /// Mode of that file, in octal. Whoever can read it controls the cluster [default: 600].
+    /// Mode of a copy of the admin kubeconfig, in octal. Whoever can read it controls the cluster [default: 600].
     // Text, so that YAML does not read it as a number.
     #[arg(long, value_name = "MODE", value_parser = |text: &str| mode(text).map(|_| text.to_owned()))]
     write_kubeconfig_mode: Option<String>,

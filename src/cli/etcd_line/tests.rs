@@ -55,7 +55,7 @@ fn flags_are_read_as_go_reads_them() {
     );
     check(&["--initial-cluster=", "--name=a"], "--name=a");
     check(&["--name"], "--name needs a value");
-    check(&["--name=a", "-h"], "--name=a --help");
+    check(&["--name=a", "-h"], "--name=a -h");
     check(&["-version"], "--version");
     check(&["-bogus=1", "--name=a"], "--bogus=1 --name=a");
     check(
