@@ -76,6 +76,14 @@ fn the_invariants_hold() {
     assert!(failures.is_empty(), "violated:\n{}", failures.join("\n"));
 }
 
+/// A restart count that went back, logs that stayed, and a Job that a cancelled shutdown completed.
+#[test]
+fn seeds_that_have_failed_pass() {
+    for seed in [559, 1822, 1999, 2258, 3894, 4986] {
+        assert_eq!(run(seed).0, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_seed_replays() {
     for seed in 0..20 {

@@ -39,11 +39,6 @@ impl Desired {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Whether the pod stops for a shutdown, and runs again afterwards.
-    pub(super) fn is_suspended(&self) -> bool {
-        self.suspension.is_some() && self.termination.is_none() && !self.ending()
-    }
-
     /// At least one second, as with the kubelet, unless the node itself allows none.
     pub(super) fn grace_period_seconds(&self) -> i64 {
         let own = spec::grace_period_seconds(&self.pod).max(1);

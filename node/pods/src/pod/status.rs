@@ -267,9 +267,10 @@ fn container_status(
             .filter(|i| !i.is_empty())
             .unwrap_or(spec_image),
         image_id: latest.map(|c| c.image_id.clone()).unwrap_or_default(),
-        restart_count: latest.map_or(old.map_or(0, |o| o.restart_count), |c| {
-            c.restart_count as i32
-        }),
+        // A container that was created and never started is removed, and its count must not go with it.
+        restart_count: latest
+            .map_or(0, |c| c.restart_count as i32)
+            .max(old.map_or(0, |o| o.restart_count)),
         ready,
         started: (container_type != ContainerType::Ephemeral).then_some(started),
         state: Some(state),

@@ -103,6 +103,10 @@ impl Worker {
         if self.wakers.progress.borrow().suspended {
             return Next::Wait(None);
         }
+        if !self.refresh_observed().await {
+            return self.kill_later();
+        }
+        self.record_interruption(pod);
         if !self.stop_all(pod, false).await {
             return self.kill_later();
         }
@@ -139,9 +143,7 @@ impl Worker {
             return false;
         }
         self.report_unless_deleted(pod, gone);
-        if self.desired.borrow().is_suspended() {
-            self.record_interruption(pod);
-        }
+
         if self.is_confirmed {
             // After a restart of the agent, readiness is still probed.
             self.sync_probes(pod);
@@ -266,6 +268,8 @@ impl Worker {
 
     /// Removes dead containers, sandboxes and logs of a pod that nobody will ask for.
     async fn remove_traces(&self, pod: &Pod) {
+        // First: as long as the sandbox exists, the next run of the agent finds the pod and does the rest.
+        self.deps.launcher.remove_logs(pod).await;
         for container in &self.observed.containers {
             self.remove_container(pod, &container.id).await;
         }
@@ -275,7 +279,6 @@ impl Worker {
                 tracing::debug!(%error, "failed to remove a stopped sandbox");
             }
         }
-        self.deps.launcher.remove_logs(pod).await;
     }
 }
 
