@@ -406,11 +406,13 @@ fn terminated(c: &Container, facts: &NodeFacts) -> ContainerState {
     } else {
         &c.reason
     };
+    // Clients of the kubelet get a time also for a container that could not start.
+    let never_started = (reason == "StartError").then_some(Timestamp::UNIX_EPOCH);
     let terminated = ContainerStateTerminated {
         exit_code: c.exit_code,
         reason: Some(reason.to_string()),
         message: (!c.message.is_empty()).then(|| c.message.clone()),
-        started_at: timestamp(c.started_at).map(Time),
+        started_at: timestamp(c.started_at).or(never_started).map(Time),
         finished_at: timestamp(c.finished_at).map(Time),
         container_id: Some(format!("{}://{}", facts.runtime_name, c.id)),
         signal: None,
