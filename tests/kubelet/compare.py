@@ -16,7 +16,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from differences import EXPECTED
+from differences import EXPECTED, is_expected
 from observe import Facts
 from scenarios import SCENARIOS
 
@@ -67,7 +67,7 @@ class Suite:
     def unexpected(self, name: str) -> list[str]:
         """The differences of the two runs that are most alike."""
         pairs = [(theirs, ours) for ours in self.results("agent", name) for theirs in self.results("kubelet", name)]
-        lists = [[line for line in differences(*pair) if not any(one.covers(name, line) for one in EXPECTED)] for pair in pairs]
+        lists = [[line for line in differences(*pair) if not is_expected(name, line)] for pair in pairs]
         return min(lists, key=len, default=["no result"])
 
 

@@ -15,10 +15,27 @@ class Expected:
         return bool(re.search(self.scenarios, scenario) and re.search(self.line, line))
 
 
+LAST_STATE = "A container's `lastState`"
+FORCED = "A pod that is deleted by force while its node is stopped"
+UNSTARTED = "A pod that is deleted before its containers have started"
 EXPECTED = [
-    Expected("A container's `lastState`", "", r"^end container.\w+.lastState.*: None =>"),
-    Expected("A container's `lastState`", "sandbox-dies|all-die", r"^later container.(init|sidecar).lastState.*: None =>"),
-    Expected("A container's `lastState`", "never-new-image", r"^later container.main.lastState.*: None =>"),
+    Expected(LAST_STATE, "", r"^end container.\w+.lastState.*: None =>"),
+    Expected(LAST_STATE, "sandbox-dies|all-die|init-fails-once", r" container.(init|sidecar).lastState.*: None =>"),
+    Expected(LAST_STATE, "never-new-image", r"^later container.main.lastState.*: None =>"),
     Expected("A lost sandbox with `OnFailure`", "^(init|sidecar)-onfailure-sandbox-dies", r"^(later|end) (?!timeout|error|host.leftovers)"),
-    Expected("A pod that is deleted by force while its node is stopped", "hostpath-pv-subpath-forced", r"^end (host|timeout).* => (None|'')$"),
+    Expected(FORCED, "hostpath-pv-subpath-forced-unseen", r"^end (host|timeout).* => (None|'')$"),
+    Expected(FORCED, "forced-unseen", r"^end (event.Killing|journal.* => '(start, (preStop, )?TERM|main, sidecar)')"),
+    Expected("A pod that ends while its node is stopped", "unseen", r" status.podIP.*: None =>"),
+    Expected(UNSTARTED, "rests", r"^end condition.*ContainersNotReady.* => 'False PodFailed'"),
+    Expected(UNSTARTED, "init-hangs", r"^end container.main.state"),
+    Expected("An evicted pod whose containers exit with 0", "overflows", r"PodCompleted' =>|=> '(Failed|Evicted|Usage of EmptyDir)"),
+    Expected("A `subPath` that cannot be mounted", "subpath-escapes", r"waiting.message: .* => 'failed to prepare subPath"),
+    Expected("A `hostPath` PersistentVolume", "hostpath-pv.*offline", r"^(later|end) event.FailedMount.pod: None =>"),
+    Expected("`volume-subpaths` of a claim", "pv-subpath", r"^(start|later) host.mount/volume-subpaths/"),
 ]
+# What Kubernetes 1.36 reports, and a kubelet of 1.34 does not yet.
+NEWER = re.compile(r" (status\.resources|status\.allocatedResources|event\.ResizeStarted)\..*: None =>")
+
+
+def is_expected(scenario: str, line: str) -> bool:
+    return bool(NEWER.search(line)) or any(one.covers(scenario, line) for one in EXPECTED)

@@ -28,6 +28,9 @@ class Pod:
         (self.folder / "journal").chmod(0o666)
         shutil.copy(Path(__file__).with_name("container.sh"), self.folder)
         self.objects = [self.create(manifest) for manifest in objects]
+        # The scheduler would wait for that.
+        if any(one["kind"] == "PersistentVolumeClaim" for one in objects):
+            self.until("bound", lambda: cluster.call("GET", f"{NAMESPACE}/persistentvolumeclaims/{name}")["status"]["phase"] == "Bound")
         created = self.create({"kind": "Pod", "spec": {"nodeName": NODE, **spec}})
         self.uid: str = created["metadata"]["uid"]
         cluster.pods.setdefault(self.uid, created)
