@@ -55,7 +55,18 @@ pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
         });
         Some((futures::stream::iter(events), watch))
     });
-    steps.flatten().boxed()
+    // The same failure again is no news, and would fill the log during a long outage.
+    let mut last_failure: Option<String> = None;
+    let news = steps.flatten().filter(move |event| {
+        let failure = match event {
+            Event::Failed(error) => Some(error.to_string()),
+            _ => None,
+        };
+        let is_news = failure.is_none() || failure != last_failure;
+        last_failure = failure;
+        std::future::ready(is_news)
+    });
+    news.boxed()
 }
 
 struct Watch {

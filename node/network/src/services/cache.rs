@@ -261,6 +261,7 @@ async fn watch_resource<F: Watched>(
 ) {
     let mut events = std::pin::pin!(events.into_stream());
     let mut listing: Vec<F::Info> = Vec::new();
+    let mut is_failing = false;
     while let Some(event) = events.next().await {
         let (changed, listed) = match event {
             Ok(Event::Init) => {
@@ -288,10 +289,15 @@ async fn watch_resource<F: Watched>(
             }
             Ok(Event::Delete(object)) => (cache.update::<F>(&object, F::delete), false),
             Err(error) => {
-                tracing::warn!(%error, "failed to watch Services or EndpointSlices; retrying");
+                if std::mem::replace(&mut is_failing, true) {
+                    tracing::debug!(%error, "still cannot watch Services or EndpointSlices");
+                } else {
+                    tracing::warn!(%error, "failed to watch Services or EndpointSlices; retrying");
+                }
                 continue;
             }
         };
+        is_failing = false;
         if changed || listed {
             cache.progress.send_modify(|progress| {
                 progress.generation += 1;
