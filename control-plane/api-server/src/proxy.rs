@@ -6,6 +6,7 @@
 mod exchange;
 mod headers;
 mod links;
+mod records;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::endpoints::{Context, Response};
 
 pub(crate) use exchange::{Outgoing, Reply, exchange, outgoing_body, passed_on};
 pub(crate) use headers::{ProxyPrefix, outgoing as outgoing_headers};
+pub(crate) use records::ByRecord;
 
 /// How long a TLS handshake with another server may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,7 +103,7 @@ async fn open(dialer: &Dialer, to: &Destination) -> Result<Stream, Status> {
         .await
         .map_err(|_| unreachable(to, "TLS handshake timeout"))?
         .map_err(|e| unreachable(to, e))?;
-    Ok(Box::new(stream))
+    Ok(Box::new(ByRecord(stream)))
 }
 
 async fn send(

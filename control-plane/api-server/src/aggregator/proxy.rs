@@ -15,7 +15,7 @@ use super::identity;
 use super::remote::{Remote, Transport};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response};
-use crate::proxy::{Outgoing, Reply, exchange, outgoing_headers, passed_on};
+use crate::proxy::{ByRecord, Outgoing, Reply, exchange, outgoing_headers, passed_on};
 
 /// How long another server may take to serve discovery: clients ask all of them before they do anything.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ async fn ask(
     let stream = transport.single.open().await;
     let stream = stream.map_err(RemoteError::request)?;
     let request = in_origin_form(request, &transport.authority, &path)?;
-    let reply = exchange(stream, request, upgrade).await;
+    let reply = exchange(ByRecord(stream), request, upgrade).await;
     Ok(match reply.map_err(RemoteError::request)? {
         Reply::Switched(response) => response,
         Reply::Received(response) => passed_on(response),

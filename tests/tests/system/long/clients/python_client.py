@@ -38,6 +38,13 @@ class Streams(unittest.TestCase):
         self.assertEqual((stream.read_stdout(), stream.read_stderr(), stream.returncode), ("a b+ä&\n", "wrong\n", 7))
         self.assertEqual(execute("echo whole", _preload_content=True), "whole\n")
 
+    def test_frames_that_arrive_together_are_all_noticed(self) -> None:
+        stream = execute("while read -r word; do for i in $(seq 30); do echo $i >&2; echo $i; done; echo $word; done", stdin=True)
+        for number in range(100):
+            stream.write_stdin(f"end-{number}\n")
+            wait_for(stream, f"end-{number}")
+        stream.close()
+
     def test_exec_in_a_terminal(self) -> None:
         stream = execute("while sleep 0.2; do stty size; done", stdin=True, tty=True)
         stream.write_channel(RESIZE_CHANNEL, json.dumps({"Height": 31, "Width": 99}))
