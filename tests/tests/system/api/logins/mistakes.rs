@@ -23,7 +23,7 @@ const CASES: [(&str, &str, &str); 26] = [
     (AUTHENTICATION, "jwt: [{ISSUER, claimMappings: {username: {expression: claims.email}}}]", "email_verified"),
     (AUTHENTICATION, "jwt: [{ISSUER, claimMappings: {username: {expression: claim.sub}}}]", "username.expression: ERROR"),
     (AUTHENTICATION, "jwt: [{ISSUER, claimMappings: {username: {expression: claims.sub}, extra: [{key: a.k8s.io/b, valueExpression: x}]}}]", "reserved"),
-    ("--token-auth-file=file", "a,b,c\ns3cret,jane,1,one,two", "line 2: expected token,user,uid"),
+    ("--token-auth-file=file", "a,b,c\ns3cret,jane", "line 2: expected token,user,uid"),
     ("--authentication-token-webhook-config-file=file", "users: [{token: s3cret", "not YAML"),
     ("--audit-webhook-config-file=file", "clusters: []", "cluster.server: expected a URL"),
     ("--authorization-mode=AlwaysAllow", "", "AlwaysAllow is not supported"),
