@@ -92,6 +92,9 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
     })
 }
 
+/// Creations in flight for one owner. Each call of every other controller waits behind them.
+const BATCH_LIMIT: usize = 32;
+
 /// Calls `create` `count` times in batches that double while all succeed: a mistake shows after one attempt, not after
 /// hundreds. Returns how many succeeded and the first failure.
 pub(crate) async fn slow_start<F, T>(count: usize, create: F) -> (usize, Option<Status>)
@@ -106,7 +109,7 @@ where
         if let Some(failure) = results.into_iter().find_map(Result::err) {
             return (successes, Some(failure));
         }
-        batch = (2 * batch).min(count - successes);
+        batch = (2 * batch).min(BATCH_LIMIT).min(count - successes);
     }
     (successes, None)
 }
