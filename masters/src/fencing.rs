@@ -23,7 +23,7 @@ pub const FILE: &str = "left-out.json";
 /// Whether this master was left out. Clones share it.
 #[derive(Clone, Default)]
 pub struct Fenced {
-    /// The id of this master's cluster, once its store is open.
+    /// The id of this master's cluster, once it is known.
     cluster: Arc<OnceLock<u64>>,
     notice: watch::Sender<Option<Notice>>,
 }

@@ -148,19 +148,40 @@ pub async fn open(
         server: server.to_owned(),
         fenced: member.fenced.clone(),
     }));
-    let store = open_verifying(config, member.timers, RECOVERY_ADVICE, member.health).await.map_err(|error| match error {
-        OpenError::Removed { .. } => removed(server, &error.to_string()),
-        OpenError::Listen { .. } => Error::new(error).context(
-            "--store-peer-port: is another master running on this address? With 0, no other master can join",
-        ),
-        error => error.into(),
-    })?;
+    // A member that waits for a repair must learn of a reset too, because no leader will ever come.
+    if let Some(cluster) = raft_store::cluster_id_in(&config.data_dir) {
+        member.fenced.admit(server, cluster)?;
+    }
+    let opening = open_verifying(config, member.timers, RECOVERY_ADVICE, member.health);
+    let store = tokio::select! {
+        opened = opening => opened.map_err(|error| with_fix(server, error))?,
+        error = member.fenced.wait(server) => return Err(error),
+    };
     if let Err(error) = member.fenced.admit(server, store.status().cluster_id) {
         store.shutdown().await;
         return Err(error);
     }
     log_new_address(&store, &member.to_store_member().peer_urls);
     Ok(store)
+}
+
+/// Adds to an error of the store what the operator of a master can do about it.
+fn with_fix(server: &Path, error: OpenError) -> Error {
+    match &error {
+        OpenError::Removed { .. } | OpenError::AlreadyBootstrapped { .. } => {
+            removed(server, &error.to_string())
+        }
+        OpenError::Format { path, found, .. } if found == "unreadable" => anyhow::anyhow!(
+            "{} is damaged. If other masters serve, run `xebec member remove` for this one there, and then `{} --join \
+             https://MASTER:6443` here. {RECOVERY_ADVICE}",
+            path.join("store.json").display(),
+            rejoin::command(server)
+        ),
+        OpenError::Listen { .. } => Error::new(error).context(
+            "--store-peer-port: is another master running on this address? With 0, no other master can join",
+        ),
+        _ => error.into(),
+    }
 }
 
 fn log_new_address(store: &Store, now: &[String]) {

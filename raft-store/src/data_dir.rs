@@ -375,6 +375,11 @@ fn parts(path: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
+/// The id of the cluster that the data directory `path` belongs to, without opening it. None if that cannot be read.
+pub fn cluster_id_in(path: &Path) -> Option<u64> {
+    Some(read_identity(path).ok()??.cluster_id)
+}
+
 fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
     let raw = match fs::read(path.join(IDENTITY)) {
         Ok(raw) => raw,

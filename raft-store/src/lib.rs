@@ -68,6 +68,7 @@ mod types;
 mod watch;
 
 pub use config::{Bootstrap, Config, OpenError, Options};
+pub use data_dir::cluster_id_in;
 pub use descriptors::wait_for_descriptor;
 pub use disk::{DiskStatus, release_reserve_for_start};
 pub use error::{Code, Error, WatchError};

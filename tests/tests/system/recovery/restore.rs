@@ -116,6 +116,12 @@ fn masters_that_are_left_out_stop_until_they_rejoin() -> Result<()> {
 
     // The snapshot is of the cluster before the reset. The third master has heard of neither.
     first.kill()?;
+    // The second has lost its log, and waits for a repair that no leader will order.
+    second.kill()?;
+    let mut delete = Command::new("find");
+    delete.arg(second.data_dir().join("server/store"));
+    run(delete.args(["-name", "*.log", "-delete"]), "")?.ok()?;
+    second.spawn()?;
     on(&first, &["cluster", "restore", &snapshot])?;
     start(&mut first)?;
     ensure!(write(&kubectl, "after-the-reset")? > seen);
