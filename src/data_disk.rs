@@ -14,8 +14,12 @@ use crate::service::Service;
 const POLL: Duration = Duration::from_secs(1);
 /// Where local volumes are, below the data directory; often a link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
-/// A restore or a join that was interrupted leaves one of these and no store; the next start completes it.
-const UNDER_WAY: [&str; 2] = ["server/staging/plan.json", "server/joined.json"];
+/// An unfinished restore, join or rejoin leaves one of these and no store; the next start completes it.
+const UNDER_WAY: [&str; 3] = [
+    "server/staging/plan.json",
+    "server/joined.json",
+    "server/rejoin.json",
+];
 
 /// Why a data directory cannot be used yet.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +39,8 @@ impl Missing {
         match self {
             Self::LinkTarget { .. } => "mount its disk, or correct the link".to_owned(),
             Self::Data { record, .. } => format!(
-                "mount its disk; if the data is lost, restore a snapshot, or remove {} to start without it",
+                "mount its disk; if the data is lost, join the cluster again or, if no master serves, restore a snapshot \
+                 (docs/disaster-recovery.md); or remove {} to start without it",
                 record.display()
             ),
         }

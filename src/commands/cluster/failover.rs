@@ -56,7 +56,7 @@ impl Connection {
                 .map(ToString::to_string)
                 .unwrap_or_default(),
             detour: None,
-            masters: read(&cluster.data_dir().join(RECORD)),
+            masters: recorded_masters(&cluster.data_dir()),
             cache: None,
             config,
         };
@@ -169,6 +169,11 @@ fn cache_of(config: &Config) -> Option<PathBuf> {
         "xebec/{:.32}.json",
         hex::encode(digest(&SHA256, &key))
     )))
+}
+
+/// The APIs of the masters that the master in `data_dir` last saw running, its own included.
+pub fn recorded_masters(data_dir: &Path) -> Addresses {
+    read(&data_dir.join(RECORD))
 }
 
 fn read(file: &Path) -> Addresses {
