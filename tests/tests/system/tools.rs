@@ -14,7 +14,7 @@ use tests::{Cluster, Output, binary, contains, run, token};
 const COMMANDS: [(&str, &str); 9] = [
     ("status", "API: ready"),
     ("token create", "K10"),
-    ("token list", "agent"),
+    ("token list", "default-node-token"),
     ("member list", "leader"),
     ("certificate status", "service-account key"),
     ("secrets-encrypt status", "SECRETS"),

@@ -10,28 +10,28 @@ use super::Workstation;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Every secret begins with it. No pattern for credentials matches it.
-const MARKER: &str = "otter";
+const MARKER: &str = "bison";
 const DROP_IN: &str = "
-# otter-comment
+# bison-comment
 node-name: from-the-drop-in
-token: otter-join
-etcd-s3-access-key: otter-access
-etcd-s3-secret-key: otter with otter spaces
-etcd-s3-session-token: otter-session
-etcd-s3-proxy: http://user:otter-proxy@127.0.0.1:1
+token: bison-join
+etcd-s3-access-key: bison-access
+etcd-s3-secret-key: bison with bison spaces
+etcd-s3-session-token: bison-session
+etcd-s3-proxy: http://user:bison-proxy@127.0.0.1:1
 ";
 /// What version 0.3 and an S3 server have left in the log.
 const OLD_LOG: &str = r#"
-hook failed error=command 'mysql -uroot -potter-old' exited with 1: otter-old
-spec.template: Invalid value: {"env":[{"name":"A","value":"otter-old"}]}: field is immutable
-upload failed: <AWSAccessKeyId>otter-access</AWSAccessKeyId> <AWSAccessKeyId>otter-environment</AWSAccessKeyId>
+hook failed error=command 'mysql -uroot -pbison-old' exited with 1: bison-old
+spec.template: Invalid value: {"env":[{"name":"A","value":"bison-old"}]}: field is immutable
+upload failed: <AWSAccessKeyId>bison-access</AWSAccessKeyId> <AWSAccessKeyId>bison-environment</AWSAccessKeyId>
 "#;
 /// The report still says what is wrong.
 const FINDINGS: [&str; 12] = [
     "executable file not found",
     "postStart hook failed",
     "Readiness probe failed",
-    "spec.template: Invalid value: field is immutable",
+    "spec.template.spec: Invalid value: field is immutable",
     "not allowed: [redacted]",
     "Pod default/mistyped",
     "given [redacted]",
@@ -63,7 +63,7 @@ fn the_report_has_no_secret_that_a_failure_quotes() -> Result<()> {
     station.write("etc/xebec/server.yaml.d/s3.yaml", DROP_IN)?;
     station.write(
         "etc/xebec/server.env",
-        "AWS_ACCESS_KEY_ID=\"otter-environment\"\n",
+        "AWS_ACCESS_KEY_ID=\"bison-environment\"\n",
     )?;
     station.write("old.log", OLD_LOG)?;
     eventually("the objects", WAIT_TIMEOUT, || {
@@ -76,9 +76,9 @@ fn the_report_has_no_secret_that_a_failure_quotes() -> Result<()> {
     eventually("the failures quote their secrets", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events -A")?;
         [
-            "otter-secret",
-            "otter-probe",
-            "otter-template",
+            "bison-secret",
+            "bison-probe",
+            "bison-template",
             "FailedPostStartHook",
             "ApplyFailed",
         ]
@@ -106,7 +106,7 @@ fn the_report_has_no_secret_that_a_failure_quotes() -> Result<()> {
     has_no_marker(&station.says(&arguments, "executable file not found")?)?;
     station.write(
         "etc/xebec/server.yaml.d/broken.yaml",
-        "a: otter-broken\n  b: otter-broken\n",
+        "a: bison-broken\n  b: bison-broken\n",
     )?;
     has_no_marker(&station.says("report -", "this is not YAML")?)
 }
