@@ -225,8 +225,15 @@ impl DataDir {
     /// From now on the member never founds a cluster, even with an empty log.
     pub fn mark_joined(&self) -> io::Result<()> {
         let mut current = self.current.lock();
-        current.joined = true;
-        write_identity(&self.path, &current)
+        if !current.joined {
+            let next = Identity {
+                joined: true,
+                ..*current
+            };
+            write_identity(&self.path, &next)?;
+            *current = next;
+        }
+        Ok(())
     }
 
     /// Replaces a file below the directory, durably and as a whole.

@@ -261,6 +261,22 @@ impl Repairs {
         Ok(())
     }
 
+    /// Stops listing old data that an operator has deleted. Blocks.
+    pub fn forget_deleted(&self) {
+        let listed = self.list().into_iter().filter_map(|repair| repair.old_data);
+        let deleted: Vec<PathBuf> = listed.filter(|path| !path.exists()).collect();
+        for repair in &mut self.history.lock().repairs {
+            repair.old_data.take_if(|path| deleted.contains(path));
+        }
+    }
+
+    /// A founder that loses both log and state then waits for the others, and does not found an empty cluster. Blocks.
+    pub fn note_other_members(&self) {
+        if let Err(error) = self.data_dir.mark_joined() {
+            tracing::debug!(%error, "failed to record that the cluster has other members; retrying");
+        }
+    }
+
     /// Removes the marker.
     pub fn clear(&self) -> io::Result<()> {
         fs::remove_file(self.data_dir.path().join(REPAIR))?;

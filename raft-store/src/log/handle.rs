@@ -126,6 +126,7 @@ impl LogHandle {
                 *active =
                     Appender::new(&self.directory, reopened, active.end, &mut flusher.blocks)?;
             }
+            flusher.head = None;
             restored = true;
         }
         Ok(restored)

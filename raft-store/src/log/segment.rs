@@ -163,6 +163,13 @@ impl Directory {
 
     /// Writes a segment that was deleted while it was open back to its name.
     pub fn write_back(&self, deleted: &Segment) -> io::Result<()> {
+        // The whole directory may have been deleted.
+        if let Err(error) = fs::create_dir(&self.path)
+            && error.kind() != io::ErrorKind::AlreadyExists
+        {
+            return Err(error);
+        }
+        open_with_retry(|| File::open(self.path.join("..")))?.sync_all()?;
         let temporary = self.path.join(WRITTEN_BACK);
         let (mut from, mut to) = (&deleted.file, open_with_retry(|| File::create(&temporary))?);
         from.rewind()?;

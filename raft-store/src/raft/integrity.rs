@@ -104,8 +104,16 @@ impl Integrity {
     pub async fn watch_files(&self, raft: &Raft, view: &ArcSwap<Applied>) {
         loop {
             tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
-            let log = self.log.clone();
-            match spawn_blocking(move || log.restore_deleted()).await {
+            let (log, repairs) = (self.log.clone(), self.repairs.clone());
+            let has_others = self.log.durable_commit() > 0 && raft.voter_ids().count() > 1;
+            let check = move || {
+                repairs.forget_deleted();
+                if has_others {
+                    repairs.note_other_members();
+                }
+                log.restore_deleted()
+            };
+            match spawn_blocking(check).await {
                 Ok(Ok(true)) => self.record_restored().await,
                 Ok(Err(error)) if is_disk_full(&error) => {
                     tracing::error!(%error, "files of the Raft log were deleted: free up space, so that they can be written back")

@@ -2,6 +2,8 @@
 //!
 //! A query is the body of a `Members` call. Version 0.3 ignores that body and lists its members, which shows its version; an
 //! unknown kind of call would end the connection.
+//!
+//! A field that a later version adds must be optional: a response that does not parse counts as that of 0.3, and is not verified.
 
 use std::time::Duration;
 

@@ -59,7 +59,7 @@ async fn a_log_that_is_deleted_while_it_is_open_is_written_back() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config::new(dir.path());
     let store = open(&config).await;
-    delete_segments(dir.path());
+    fs::rename(dir.path().join("log"), dir.path().join("log.9")).unwrap();
     put(&store, "a", "meanwhile").await;
     within(async {
         while store.health().members[0].repairs.is_empty() {
