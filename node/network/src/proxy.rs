@@ -133,7 +133,7 @@ pub(crate) struct ProxyInputs {
 #[cfg(any(test, feature = "testbed"))]
 impl ProxyInputs {
     /// Services, and nothing else.
-    pub(crate) fn alone(services: Arc<ServiceCache>) -> ProxyInputs {
+    pub(crate) fn alone(services: Arc<ServiceCache>, agent: Arc<dyn NodeAgent>) -> ProxyInputs {
         ProxyInputs {
             services,
             saved: None,
@@ -141,7 +141,7 @@ impl ProxyInputs {
             host_ports: watch::channel(Vec::new()).1,
             node: watch::channel(LocalNode::default()).1,
             health: Health::new(),
-            agent: Arc::new(crate::testbed::NoAgent),
+            agent,
         }
     }
 }

@@ -67,7 +67,11 @@ pub async fn run_proxy(
         .iter()
         .map(|cidr| crate::IpFamily::of(cidr.addr()));
     let configs = families.map(|family| ProxyConfig::example(ProxyMode::Nftables, family));
-    proxy::run(configs.collect(), ProxyInputs::alone(services)).await
+    proxy::run(
+        configs.collect(),
+        ProxyInputs::alone(services, Arc::new(NoAgent)),
+    )
+    .await
 }
 
 type Job = Box<dyn FnOnce() + Send>;

@@ -75,7 +75,7 @@ fn start(testbed: &Testbed) -> Agent {
     let checkpoint = Checkpoint::new(&config.agent_dir, "nodes.json");
     checkpoint.save(&nodes()).expect("a checkpoint");
     let (cache, health) = (Arc::new(ServiceCache::empty()), Health::default());
-    let mut inputs = ProxyInputs::alone(cache.clone());
+    let mut inputs = ProxyInputs::alone(cache.clone(), Arc::new(crate::testbed::NoAgent));
     inputs.check = health.check("proxy", "");
     inputs.saved = Some(Saved {
         services: services(&web(), &[1]).snapshot(),
