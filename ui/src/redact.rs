@@ -7,11 +7,12 @@ use aho_corasick::AhoCorasick;
 use regex::Regex;
 
 /// The groups `keep` and `cause` stay; the rest of a match goes.
-const PATTERNS: [&str; 13] = [
+const PATTERNS: [&str; 14] = [
     // Commands and variables, as runc, crun, containerd and the hooks of version 0.3 quote them. `$(VAR)` is expanded there.
     r#"(?<keep>\bexec: )\\*".*?(?<cause>: (executable file not found in \$PATH|no such file or directory|permission denied)|(?m:$))"#,
     r#"(?<keep>executable file |command timed out: |\bcommand |invalid environment variable:? )[\\"'`\[].*"#,
-    // A part of an object that the API rejected.
+    // A part of an object that the API rejected. Policies and webhooks quote it in words of their own.
+    r"(?<keep> denied (the )?request: ).+",
     r"(?<keep>Invalid value: )[{\[].*",
     r#"(?<keep>https?://[^\s"?]+\?)[^\s"]+"#,
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----(.*?-----END [A-Z ]*-----|[A-Za-z0-9+/=\s]*)",

@@ -32,7 +32,7 @@ const FINDINGS: [&str; 12] = [
     "postStart hook failed",
     "Readiness probe failed",
     "spec.template.spec: Invalid value: field is immutable",
-    "not allowed: [redacted]",
+    "denied request: [redacted]",
     "Pod default/mistyped",
     "given [redacted]",
     "from-the-drop-in",
