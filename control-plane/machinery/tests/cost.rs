@@ -8,7 +8,7 @@ mod counting;
 #[path = "cost/documents.rs"]
 mod documents;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api_machinery::{
     FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema,
@@ -28,12 +28,23 @@ const GROWTH_IN_TENTHS: usize = 60;
 /// Far above what the slowest takes in a build without optimisation.
 const CLOCK: Duration = Duration::from_secs(10);
 
+/// The CPU time of this thread, in which other load on the machine does not count.
+fn cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux has it");
+    let (_, fields) = stat.rsplit_once(')').expect("the fields follow the name");
+    let ticks = fields.split_whitespace().skip(11).take(2);
+    Duration::from_millis(10)
+        * ticks
+            .map(|count| count.parse::<u32>().expect("a number"))
+            .sum::<u32>()
+}
+
 /// Runs work on an input of size `n` and one four times as large; what is wrong with its cost.
 fn check(name: &str, n: usize, run: impl Fn(usize) -> (usize, Memory)) -> Option<String> {
     let (_, small) = run(n);
-    let started = Instant::now();
+    let started = cpu_time();
     let (bytes, large) = run(4 * n);
-    let passed = started.elapsed();
+    let passed = cpu_time() - started;
     let fits = large.peak <= PEAK_IN_ANY_CASE + PEAK_FOR_A_BYTE * bytes
         && large.taken <= PEAK_IN_ANY_CASE + small.taken / 10 * GROWTH_IN_TENTHS
         && passed < CLOCK;
@@ -195,13 +206,13 @@ fn a_json_patch_costs_no_more_than_its_limits_allow() {
     for (name, operation) in operations {
         let patch: Vec<Value> = (0..10_000).map(operation).collect();
         let patch = serde_json::to_vec(&patch).expect("JSON");
-        let started = Instant::now();
+        let started = cpu_time();
         let memory = measure(|| drop(JsonPatch::parse(&patch).expect("a patch").apply(&live)));
         assert!(memory.peak < 64 << 20, "{name}: {memory:?}");
         assert!(
-            started.elapsed() < CLOCK,
+            cpu_time() - started < CLOCK,
             "{name}: took {:?}",
-            started.elapsed()
+            cpu_time() - started
         );
     }
 }
