@@ -365,21 +365,22 @@ async fn the_log_is_purged_and_the_state_survives() {
     let store = open(dir.path()).await;
     let value = Bytes::from(vec![7; 1_000_000]);
     let mut tasks = Vec::new();
-    for n in 0..200 {
-        let (store, value) = (store.clone(), value.clone());
-        let key = Bytes::from(format!("big{}", n % 10));
+    // Few at a time: a request's timeout includes its wait behind the others.
+    for n in 0..10 {
+        let store = store.clone();
+        let request = PutRequest {
+            key: format!("big{n}").into(),
+            value: value.clone(),
+            ..Default::default()
+        };
         tasks.push(tokio::spawn(async move {
-            store
-                .put(PutRequest {
-                    key,
-                    value,
-                    ..Default::default()
-                })
-                .await
+            for _ in 0..20 {
+                store.put(request.clone()).await.unwrap();
+            }
         }));
     }
     for task in tasks {
-        task.await.unwrap().unwrap();
+        task.await.unwrap();
     }
     let too_large = PutRequest {
         key: "x".into(),
@@ -388,9 +389,9 @@ async fn the_log_is_purged_and_the_state_survives() {
     };
     assert_eq!(store.put(too_large).await, Err(Error::RequestTooLarge));
     let segments = || std::fs::read_dir(dir.path().join("log")).unwrap().count();
-    // 200 MB went through the log in 16 MB segments. One entry is the reserve of inodes.
+    // 200 MB went through the log in 16 MB segments. One entry is the reserve of inodes, and one names the newest segment.
     let purged = tokio::time::timeout(Duration::from_secs(30), async {
-        while segments() > 10 {
+        while segments() > 11 {
             put(&store, "tick", "").await;
         }
     });
