@@ -26,7 +26,8 @@ fn leader(kubectl: &Kubectl) -> Result<String> {
 }
 
 fn streaming(kubectl: &Kubectl) -> Result<String> {
-    eventually("the other one follows", WAIT_TIMEOUT, || {
+    // initdb and the first backup take seconds of CPU, of which a pod gets little on a busy machine.
+    eventually("the other one follows", WAIT_TIMEOUT * 2, || {
         let leader = leader(kubectl)?;
         let followers = "select count(*) from pg_stat_replication where state = $$streaming$$";
         ensure!(ask(kubectl, &leader, followers)? == "1");
