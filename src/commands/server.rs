@@ -283,13 +283,12 @@ async fn start(
     masters::clear_obsolete_alarms(&store, args.quota.bytes()).await;
     let versions = masters::Versions::negotiate(&store, name, health).await?;
     catch_up_on_keys(&store, server, &pki).await?;
-    let options = args.master_options();
+    let (options, security) = (args.master_options(), identified.security.clone());
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());
     let schedule = args.snapshots.options(identified.bucket.clone());
-    let security = identified.security.clone();
     let (snapshots, saving) = backups::schedule(schedule, &store, server, name, health).unzip();
     let extension = masters::Masters {
         living: living.clone(),

@@ -31,15 +31,7 @@ pub async fn run(args: StoreArgs) -> Result<()> {
     let corrupt_check = args.state.corrupt_check()?;
     let (config, options) = configure(&args)?;
     check_peer_files(&config)?;
-    if args.state.force_new_cluster {
-        let path = config.data_dir.clone();
-        tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
-    }
-    anyhow::ensure!(
-        !config.data_dir.join("member/snap/db").exists(),
-        "{} is a data directory of etcd: run `etcdctl snapshot save`, and `xebec snapshot restore` into another directory",
-        config.data_dir.display()
-    );
+    prepare_data_dir(&args, &config).await?;
     let mut store_options = raft_store::Options::default();
     store_options.fixed_timers = config.election_timeout != raft_store::limits::ELECTION_TIMEOUT;
     // It may wait long, for disk space or for a repair.
@@ -98,6 +90,19 @@ pub async fn run(args: StoreArgs) -> Result<()> {
         },
         () = signals.received() => bail!("stopped at once by a second signal"),
     }
+}
+
+async fn prepare_data_dir(args: &StoreArgs, config: &raft_store::Config) -> Result<()> {
+    if args.state.force_new_cluster {
+        let path = config.data_dir.clone();
+        tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
+    }
+    anyhow::ensure!(
+        !config.data_dir.join("member/snap/db").exists(),
+        "{} is a data directory of etcd: run `etcdctl snapshot save`, and `xebec snapshot restore` into another directory",
+        config.data_dir.display()
+    );
+    Ok(())
 }
 
 /// What became of flags that only etcd has a use for.
