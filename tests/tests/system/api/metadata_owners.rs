@@ -41,6 +41,7 @@ const PLAIN_FINALIZERS: [(&str, &str); 2] = [
 /// Every name with a domain, in order.
 const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
+    (".kube/cache", NoMark),
     (".kube/config", NoMark),
     (
         "alpha.kubernetes.io/provided-node-ip",
@@ -263,6 +264,7 @@ const MARKS: &[(&str, End)] = &[
         "networking.k8s.io/service-cidr-finalizer",
         By("control-plane/controllers/src/service_cidr.rs"),
     ),
+    ("meta.helm.sh/release-name", User),
     (
         "node-role.kubernetes.io/control-plane",
         By("control-plane/src/own_node.rs"),
@@ -419,6 +421,7 @@ const MARKS: &[(&str, End)] = &[
         By("node/network/src/routes/publish.rs"),
     ),
     ("xebec.io/addon", By("control-plane/addons/src/objects.rs")),
+    ("xebec.io/addon-created", WithObject),
     ("xebec.io/config.file", NoMark),
     ("xebec.io/devices", NoMark),
     ("xebec.io/node-key", WithObject),
