@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 /// Also how much history is kept while the quota is used up.
 const PERIOD: Duration = Duration::from_secs(3);
+const LARGE_OBJECT_BYTES: u64 = 2 << 20;
 
 /// Who has raised an alarm.
 #[derive(Clone, Copy, Debug)]
@@ -26,9 +27,11 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
     }
 }
 
-/// A tenth must be free, or the next few writes would raise the alarm again. A quota of 0 is none.
+/// A tenth must be free, and room for a large object, or the next few writes would raise the alarm again. A quota of 0 is none.
+/// More than a fifth might never become free, because a compaction merges all files only above four fifths.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
-    quota_bytes == 0 || used_bytes < quota_bytes / 10 * 9
+    quota_bytes == 0
+        || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
 }
 
 /// Runs until it is dropped.
@@ -83,6 +86,7 @@ mod tests {
         for (kind, owner, used, quota, expected) in [
             (NoSpace, Owner::Own, 95, 100, false),
             (NoSpace, Owner::Own, 80, 100, true),
+            (NoSpace, Owner::Own, 4, 5, false),
             (NoSpace, Owner::Own, 95, 0, true),
             (NoSpace, Owner::Responding, 10, 100, false),
             (NoSpace, Owner::Down, 10, 100, true),
@@ -90,7 +94,7 @@ mod tests {
             (Corrupt, Owner::Removed, 95, 100, true),
         ] {
             assert_eq!(
-                is_obsolete(kind, owner, has_space(used, quota)),
+                is_obsolete(kind, owner, has_space(used << 20, quota << 20)),
                 expected,
                 "{kind:?} of {owner:?} at {used} of {quota}"
             );
