@@ -44,6 +44,12 @@ impl EmbeddedStore {
             versions,
         }
     }
+
+    /// A revision never changes, so a member that has applied it reads it without a round trip to the leader.
+    /// Revision 0 means the newest one, which only the leader knows.
+    fn has_applied(&self, at: Revision) -> bool {
+        (1..=*self.applied.borrow()).contains(&at)
+    }
 }
 
 /// The fence of a leader: the Raft term that it was elected in.
@@ -230,6 +236,7 @@ impl Store for EmbeddedStore {
             range: range(keys),
             limit: i64::try_from(limit).unwrap_or(i64::MAX),
             revision: to_signed(at),
+            serializable: self.has_applied(at),
             ..Default::default()
         };
         let reply = self.store.range(request).await.map_err(error)?;
@@ -245,6 +252,7 @@ impl Store for EmbeddedStore {
         let request = store::RangeRequest {
             range: range(keys),
             revision: to_signed(at),
+            serializable: self.has_applied(at),
             keys_only: true,
             ..Default::default()
         };
