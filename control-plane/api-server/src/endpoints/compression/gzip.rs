@@ -1,0 +1,181 @@
+//! A gzip stream that compresses only where it pays.
+//!
+//! Helm's release Secrets and images in ConfigMaps are compressed already. Deflate is slowest on such data, and saves least.
+//! After a block that did not shrink to half, the following ones are stored as they are (RFC 1951, 3.2.4), twice as many each
+//! time. flate2 cannot change the level within a stream, so this module writes the framing (RFC 1952).
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use flate2::write::DeflateEncoder;
+use flate2::{Compression, Crc};
+
+use crate::endpoints::body::Pieces;
+
+/// Deflate, without name or time, from an unknown system.
+const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+/// The most that a stored block holds.
+const BLOCK_BYTES: usize = u16::MAX as usize;
+/// Compression is tried again after at most this many stored blocks.
+const MOST_STORED_BLOCKS: usize = 64;
+/// The output is sent in pieces of at least this size.
+const PIECE_BYTES: usize = 32 << 10;
+
+pub struct Gzip {
+    source: Pieces,
+    /// The rest of the source's current piece.
+    unread: Bytes,
+    block: Vec<u8>,
+    /// `None` after the last piece.
+    output: Option<Vec<u8>>,
+    checksum: Crc,
+    /// Dropped before a stored block, across which its back references would be wrong.
+    encoder: Option<DeflateEncoder<Vec<u8>>>,
+    blocks_to_store: usize,
+    backoff: usize,
+}
+
+impl Gzip {
+    pub fn new(source: Pieces) -> Self {
+        Self {
+            source,
+            unread: Bytes::new(),
+            block: Vec::with_capacity(BLOCK_BYTES),
+            output: Some(HEADER.to_vec()),
+            checksum: Crc::new(),
+            encoder: None,
+            blocks_to_store: 0,
+            backoff: 0,
+        }
+    }
+
+    fn piece(&mut self, mut output: Vec<u8>) -> io::Result<Bytes> {
+        while output.len() < PIECE_BYTES {
+            self.read_block()?;
+            if self.blocks_to_store > 0 {
+                self.blocks_to_store -= 1;
+                store(&self.block, false, &mut output);
+            } else {
+                self.deflate(&mut output)?;
+            }
+            if self.block.len() < BLOCK_BYTES {
+                store(&[], true, &mut output);
+                output.extend(self.checksum.sum().to_le_bytes());
+                output.extend(self.checksum.amount().to_le_bytes());
+                return Ok(output.into());
+            }
+        }
+        self.output = Some(Vec::new());
+        Ok(output.into())
+    }
+
+    /// Only the last block is short.
+    fn read_block(&mut self) -> io::Result<()> {
+        self.block.clear();
+        while self.block.len() < BLOCK_BYTES {
+            if self.unread.is_empty() {
+                let Some(piece) = self.source.next() else {
+                    break;
+                };
+                self.unread = piece?;
+            }
+            let length = self.unread.len().min(BLOCK_BYTES - self.block.len());
+            self.block.extend_from_slice(&self.unread.split_to(length));
+        }
+        self.checksum.update(&self.block);
+        Ok(())
+    }
+
+    fn deflate(&mut self, output: &mut Vec<u8>) -> io::Result<()> {
+        let new = || DeflateEncoder::new(Vec::new(), Compression::fast());
+        let encoder = self.encoder.get_or_insert_with(new);
+        encoder.write_all(&self.block)?;
+        // A flush ends at a byte boundary, where a block of any kind can follow. The first one may only drain pending output.
+        encoder.flush()?;
+        encoder.flush()?;
+        let paid = encoder.get_ref().len() <= self.block.len() / 2;
+        output.append(encoder.get_mut());
+        if paid {
+            self.backoff = 0;
+        } else {
+            self.encoder = None;
+            self.backoff = (self.backoff * 2).clamp(1, MOST_STORED_BLOCKS);
+            self.blocks_to_store = self.backoff;
+        }
+        Ok(())
+    }
+}
+
+fn store(block: &[u8], is_last: bool, output: &mut Vec<u8>) {
+    let length = block.len() as u16;
+    output.push(is_last.into());
+    output.extend(length.to_le_bytes());
+    output.extend((!length).to_le_bytes());
+    output.extend_from_slice(block);
+}
+
+impl Iterator for Gzip {
+    type Item = io::Result<Bytes>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let output = self.output.take()?;
+        Some(self.piece(output))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Bytes with `bits` of entropy each.
+    fn noise(length: usize, bits: u8) -> Vec<u8> {
+        let mut state = length as u64;
+        let next = |_| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            ((state >> 56) >> (8 - bits)) as u8
+        };
+        (0..length).map(next).collect()
+    }
+
+    fn gzip(pieces: Vec<Vec<u8>>) -> Vec<u8> {
+        let source = pieces.into_iter().map(|piece| Ok(piece.into()));
+        Gzip::new(Box::new(source))
+            .flat_map(Result::unwrap)
+            .collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(100))]
+
+        #[test]
+        fn any_mix_of_data_is_decoded_unchanged(
+            parts in prop::collection::vec((prop_oneof![0..3usize, Just(BLOCK_BYTES), 0..3 * BLOCK_BYTES], 0..=8u8), 0..8)
+        ) {
+            let pieces: Vec<_> = parts.into_iter().map(|(length, bits)| noise(length, bits)).collect();
+            let (plain, mut decoded) = (pieces.concat(), Vec::new());
+            flate2::read::GzDecoder::new(&gzip(pieces)[..]).read_to_end(&mut decoded).unwrap();
+            prop_assert!(decoded == plain);
+        }
+    }
+
+    #[test]
+    fn dense_data_is_stored_and_compression_resumes_after_it() {
+        let dense = noise(40 * BLOCK_BYTES, 6);
+        assert!(gzip(vec![dense.clone()]).len() > 38 * BLOCK_BYTES);
+        assert!(gzip(vec![dense, noise(200 * BLOCK_BYTES, 0)]).len() < 80 * BLOCK_BYTES);
+    }
+
+    #[test]
+    fn a_failed_source_gets_no_trailer() {
+        let source = [Ok("text".into()), Err(io::Error::other("failed"))];
+        let mut gzip = Gzip::new(Box::new(source.into_iter()));
+        assert!(gzip.next().unwrap().is_err());
+        assert!(gzip.next().is_none());
+    }
+}
