@@ -4,6 +4,7 @@ mod api;
 mod connection;
 mod cpu;
 mod custom;
+mod day;
 mod definitions;
 mod fleet;
 mod kubeconfig;
@@ -33,6 +34,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 pub enum Bench {
     /// Any Kubernetes API server: verbs, watch fan-out, scheduling, a webhook, policies, custom resources.
     Api(api::ApiArgs),
+    /// Any control plane: a day under GitOps, with real CRDs, Helm's release Secrets and applies that change nothing.
+    Day(day::DayArgs),
     /// Any control plane: simulated nodes, on which Deployments and Services are created, rolled and removed.
     Fleet(fleet::FleetArgs),
     /// Any servers of etcd's v3 API, one beside the other: puts, gets, ranges, transactions, watches, churn.
@@ -42,6 +45,7 @@ pub enum Bench {
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
     match bench {
         Bench::Api(args) => api::run(args).await,
+        Bench::Day(args) => day::run(args).await,
         Bench::Fleet(args) => fleet::run(args).await,
         // One thread of its own: the load generator shall leave the machine to the servers.
         Bench::Store(args) => tokio::task::spawn_blocking(|| store::run(args)).await?,

@@ -297,7 +297,8 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
 async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> Result<Row> {
     let size = setting.connections[0].length(MAPS).await?;
     println!("{name}: {:.1} MB each", size as f64 / 1e6);
-    let operation = |c: Connection, _| async move { c.length(MAPS).await.map(drop) };
+    let operation =
+        |c: Connection, _| async move { c.accepting_gzip().length(MAPS).await.map(drop) };
     setting.measure(name, 100, reference, operation).await
 }
 

@@ -23,6 +23,7 @@ pub struct Connection {
     token: Option<Arc<str>>,
     /// The form of responses that is asked for.
     pub accept: &'static str,
+    accepts_gzip: bool,
 }
 
 /// Large windows, so that the client is not what is measured.
@@ -52,6 +53,7 @@ impl Connection {
             authority,
             token: config.token.as_deref().map(Into::into),
             accept: "application/json",
+            accepts_gzip: false,
         })
     }
 
@@ -59,6 +61,14 @@ impl Connection {
     pub fn accepting(&self, media_type: &'static str) -> Self {
         Self {
             accept: media_type,
+            ..self.clone()
+        }
+    }
+
+    /// The same connection, asking for gzip as client-go does. Responses are returned as they come, not decoded.
+    pub fn accepting_gzip(&self) -> Self {
+        Self {
+            accepts_gzip: true,
             ..self.clone()
         }
     }
@@ -75,6 +85,9 @@ impl Connection {
             .method(method)
             .uri(format!("https://{}{path}", self.authority))
             .header("accept", self.accept);
+        if self.accepts_gzip {
+            request = request.header("accept-encoding", "gzip");
+        }
         if !body.is_empty() {
             request = request.header("content-type", kind);
         }

@@ -1,4 +1,4 @@
-//! CPU time and memory of processes, from `/proc`.
+//! CPU time, memory and disk writes of processes, from `/proc`.
 
 use std::time::Duration;
 
@@ -14,18 +14,28 @@ pub fn cpu_time(pids: &[u32]) -> Result<Duration> {
 
 /// Resident memory of the processes, bytes.
 pub fn resident(pids: &[u32]) -> Result<u64> {
-    pids.iter()
-        .map(|pid| {
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
-                .context("the server has ended")?;
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-            let kib: u64 = line
-                .and_then(|l| l.split_whitespace().next())
-                .context("VmRSS")?
-                .parse()?;
-            Ok(kib * 1024)
-        })
-        .sum()
+    Ok(sum(pids, "status", "VmRSS:")? * 1024)
+}
+
+/// The part of their resident memory that the kernel cannot reclaim, bytes.
+pub fn anonymous(pids: &[u32]) -> Result<u64> {
+    Ok(sum(pids, "status", "RssAnon:")? * 1024)
+}
+
+/// Bytes that the processes have written to disk since they started.
+pub fn written(pids: &[u32]) -> Result<u64> {
+    sum(pids, "io", "write_bytes:")
+}
+
+fn sum(pids: &[u32], file: &str, key: &'static str) -> Result<u64> {
+    let of = |pid| {
+        let path = format!("/proc/{pid}/{file}");
+        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        let line = text.lines().find_map(|line| line.strip_prefix(key));
+        let number = line.and_then(|line| line.split_whitespace().next());
+        anyhow::Ok(number.context(key)?.parse::<u64>()?)
+    };
+    pids.iter().map(of).sum()
 }
 
 /// Returns once the processes do almost nothing, or after a minute: what they do in the background has ended.

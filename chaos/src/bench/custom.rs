@@ -39,7 +39,9 @@ pub async fn run(setting: &Setting) -> Result<()> {
         setting.measure("get", operations, NOTHING, get).await
     };
     let list = async |kind: Kind, _: usize| {
-        let list = move |c: Connection, _| async move { c.length(kind.path).await.map(drop) };
+        let list = move |c: Connection, _| async move {
+            c.accepting_gzip().length(kind.path).await.map(drop)
+        };
         setting.measure("list", LISTS, NOTHING, list).await
     };
     let mut rows = vec![

@@ -1,6 +1,6 @@
 //! Many definitions of custom resources, as large as operators bring them: how soon each is served, and what all cost the server.
 
-mod folder;
+pub mod folder;
 mod made;
 
 use std::sync::Arc;

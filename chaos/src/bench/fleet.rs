@@ -51,6 +51,9 @@ pub struct FleetArgs {
         default_value = "250:3000"
     )]
     size: Vec<Size>,
+    /// As production charts are: with anti-affinity, a spread over zones, disruption budgets, NetworkPolicies and a quota.
+    #[arg(long)]
+    strict: bool,
     /// How long the cluster is left alone after the creation, twice, and after the removal.
     #[arg(long, default_value_t = 10)]
     rest_seconds: u64,
@@ -93,10 +96,14 @@ impl FromStr for Size {
 }
 
 pub async fn run(args: FleetArgs) -> Result<()> {
+    ensure!(
+        !args.strict || args.size.iter().all(|size| size.nodes >= REPLICAS),
+        "--strict needs {REPLICAS} nodes, one for each pod of a Deployment"
+    );
     let mut runs = report::load(args.results.as_deref())?;
     let mut record = |server: &str, masters, size, steps| {
         runs.push(Run {
-            server: server.into(),
+            server: format!("{server}{}", if args.strict { ", strict" } else { "" }),
             masters,
             size,
             steps,

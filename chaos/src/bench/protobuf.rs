@@ -33,7 +33,7 @@ pub async fn run(json: &Setting) -> Result<Vec<Row>> {
     );
     let get =
         |c: Connection, n: usize| async move { c.get(&format!("{MAPS}/m{n}")).await.map(drop) };
-    let list = |c: Connection, _| async move { c.length(MAPS).await.map(drop) };
+    let list = |c: Connection, _| async move { c.accepting_gzip().length(MAPS).await.map(drop) };
     let operations = setting.args.operations;
     Ok(vec![
         setting

@@ -9,6 +9,14 @@ use super::text;
 
 /// So many definitions: those of a folder's YAML and JSON files, in groups of other names, and again until there are enough.
 pub fn read(folder: &Path, count: usize) -> Result<Vec<Value>> {
+    let found = originals(folder)?;
+    (0..count)
+        .map(|number| renamed(&found[number % found.len()], number / found.len()))
+        .collect()
+}
+
+/// The definitions in the folder's files, unchanged.
+pub fn originals(folder: &Path) -> Result<Vec<Value>> {
     let unreadable = || format!("cannot read {}", folder.display());
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder).with_context(unreadable)? {
@@ -27,9 +35,7 @@ pub fn read(folder: &Path, count: usize) -> Result<Vec<Value>> {
         "no file in {} holds a CustomResourceDefinition",
         folder.display()
     );
-    (0..count)
-        .map(|number| renamed(&found[number % found.len()], number / found.len()))
-        .collect()
+    Ok(found)
 }
 
 fn is_manifest(file: &Path) -> bool {

@@ -99,6 +99,7 @@ async fn probe(client: Client, latency: Arc<Mutex<Histogram<u64>>>) -> Result<()
 impl Life<'_> {
     async fn step(&self, name: &str, work: impl Future<Output = Result<()>>) -> Result<Step> {
         self.latency.lock().reset();
+        let written = cpu::written(self.pids)?;
         let work = timeout(
             Duration::from_secs(self.args.timeout_seconds),
             timed(self.pids, work),
@@ -114,6 +115,7 @@ impl Life<'_> {
             seconds: elapsed.as_secs_f64(),
             cpu_seconds: used.unwrap_or_default().as_secs_f64(),
             resident_mb: cpu::resident(self.pids)? as f64 / 1e6,
+            written_mb: (cpu::written(self.pids)? - written) as f64 / 1e6,
             p50_ms: latency.value_at_quantile(0.5) as f64 / 1e3,
             p99_ms: latency.value_at_quantile(0.99) as f64 / 1e3,
             retries: self.kubelets.client.retries.swap(0, Ordering::Relaxed),
@@ -159,9 +161,20 @@ impl Life<'_> {
                 objects::named("fleet"),
             )
             .await?;
+        if self.args.strict {
+            let quotas = format!("{NAMESPACE}/resourcequotas");
+            client
+                .write(0, Verb::Create, &quotas, objects::quota())
+                .await?;
+        }
         let services = format!("{NAMESPACE}/services");
         for_each(self.size.pods / REPLICAS, async |number| {
             let name = format!("a{number}");
+            if self.args.strict {
+                for (path, object) in objects::guards(&name) {
+                    client.write(number, Verb::Create, path, object).await?;
+                }
+            }
             client
                 .write(number, Verb::Create, &services, objects::service(&name))
                 .await?;
@@ -170,7 +183,7 @@ impl Life<'_> {
                     number,
                     Verb::Create,
                     DEPLOYMENTS,
-                    objects::deployment(&name),
+                    objects::deployment(&name, self.args.strict),
                 )
                 .await
         })

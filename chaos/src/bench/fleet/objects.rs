@@ -41,14 +41,49 @@ pub fn service(name: &str) -> String {
     json!({"metadata": {"name": name}, "spec": {"selector": {"app": name}, "ports": [{"port": 80}]}}).to_string()
 }
 
-pub fn deployment(name: &str) -> String {
+pub fn quota() -> String {
+    json!({"metadata": {"name": "team"}, "spec": {"hard": {"pods": "1M", "requests.cpu": "1M"}}})
+        .to_string()
+}
+
+/// The disruption budget and the NetworkPolicy of a Deployment, with the paths of their collections.
+pub fn guards(name: &str) -> [(&'static str, String); 2] {
+    let own = json!({"matchLabels": {"app": name}});
+    [
+        (
+            "/apis/policy/v1/namespaces/fleet/poddisruptionbudgets",
+            json!({"maxUnavailable": 1, "selector": own}),
+        ),
+        (
+            "/apis/networking.k8s.io/v1/namespaces/fleet/networkpolicies",
+            json!({"podSelector": own, "ingress": [{"from": [{"podSelector": own}]}]}),
+        ),
+    ]
+    .map(|(path, spec)| {
+        (
+            path,
+            json!({"metadata": {"name": name}, "spec": spec}).to_string(),
+        )
+    })
+}
+
+pub fn deployment(name: &str, strict: bool) -> String {
     let container = json!({
         "name": "c", "image": "app:1", "ports": [{"containerPort": 80}], "env": [{"name": "MODE", "value": "production"}],
         "readinessProbe": {"httpGet": {"path": "/ready", "port": 80}}, "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}},
     });
-    let template =
+    let mut template =
         json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}});
-    let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": {"app": name}}, "template": template});
+    let own = json!({"matchLabels": {"app": name}});
+    if strict {
+        template["spec"]["affinity"] = json!({"podAntiAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname", "labelSelector": own}],
+        }});
+        template["spec"]["topologySpreadConstraints"] = json!([
+            {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": own},
+        ]);
+    }
+    let spec = json!({"replicas": REPLICAS, "selector": own, "template": template});
     json!({"metadata": {"name": name}, "spec": spec}).to_string()
 }
 

@@ -24,6 +24,8 @@ pub struct Step {
     pub seconds: f64,
     pub cpu_seconds: f64,
     pub resident_mb: f64,
+    #[serde(default)]
+    pub written_mb: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub retries: u64,
@@ -50,11 +52,12 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{}: {:.1} s, CPU {:.1} s, {:.0} MB, {} retries; another client's write: p50 {:.0} ms, p99 {:.0} ms",
+            "{}: {:.1} s, CPU {:.1} s, {:.0} MB, {:.0} MB written, {} retries; another client's write: p50 {:.0} ms, p99 {:.0} ms",
             self.name,
             self.seconds,
             self.cpu_seconds,
             self.resident_mb,
+            self.written_mb,
             self.retries,
             self.p50_ms,
             self.p99_ms
