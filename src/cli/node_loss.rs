@@ -11,7 +11,7 @@ use super::state::parse_duration;
 /// Flags of what follows the loss of a node. The same on all masters.
 #[derive(Args, Debug, Clone)]
 pub struct NodeLossArgs {
-    /// How long a node may miss heartbeats before it is marked unreachable. Nodes send one every 10s; nodes with --self-fence need
+    /// How long a node may miss heartbeats before it is marked unreachable. Nodes send one every 8s; nodes with --self-fence need
     /// 40s or more here.
     #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = time)]
     pub node_monitor_grace_period: Duration,
