@@ -16,10 +16,11 @@ use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 const NAMESPACE: &str = "kube-system";
-/// How long a renewal holds, in seconds: upstream's `--leader-elect-lease-duration`.
-const DURATION_SECONDS: i32 = 15;
-/// How often it is renewed: as late as a reader tolerates, since nothing depends on it.
-const RENEW_PERIOD: Duration = Duration::from_secs(10);
+/// How long a renewal holds, in seconds. Upstream's holds for 15, but there a successor waits for it to expire. Here each
+/// renewal only wears the disk.
+const DURATION_SECONDS: i32 = 600;
+/// A Lease that someone has changed or deleted is written again within this time.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Each component: the Lease's name, and with `system:` before it the user who writes it.
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
@@ -42,7 +43,7 @@ pub async fn keep(
 }
 
 async fn keep_one(client: Client, name: &str, identity: &str) {
-    let mut ticks = tokio::time::interval(RENEW_PERIOD);
+    let mut ticks = tokio::time::interval(CHECK_PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -55,6 +56,9 @@ async fn keep_one(client: Client, name: &str, identity: &str) {
 async fn renew(client: &Client, name: &str, identity: &str) -> Result<(), Status> {
     let now = Timestamp::now();
     match client.get::<Lease>(Some(NAMESPACE), name).await {
+        Ok(Lease {
+            spec: Some(spec), ..
+        }) if is_current(&spec, identity, now) => Ok(()),
         Ok(mut lease) => {
             lease.spec = Some(renewed(lease.spec.unwrap_or_default(), identity, now));
             client.update(&lease).await.map(drop)
@@ -71,6 +75,17 @@ async fn renew(client: &Client, name: &str, identity: &str) -> Result<(), Status
         }
         Err(status) => Err(status),
     }
+}
+
+/// Whether `identity` holds the Lease, with more than half of its duration left.
+fn is_current(spec: &LeaseSpec, identity: &str, now: Timestamp) -> bool {
+    let age = spec
+        .renew_time
+        .as_ref()
+        .map(|at| now.duration_since(at.0).as_secs());
+    spec.holder_identity.as_deref() == Some(identity)
+        && spec.lease_duration_seconds == Some(DURATION_SECONDS)
+        && age.is_some_and(|age| (0..i64::from(DURATION_SECONDS / 2)).contains(&age))
 }
 
 /// The Lease as `identity` holds it from `now` on. A new holder counts as a transition, the first one does not.
@@ -97,6 +112,19 @@ fn renewed(before: LeaseSpec, identity: &str, now: Timestamp) -> LeaseSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lease_is_written_by_a_new_holder_at_half_time_or_after_a_clock_step() {
+        let at = |second| Timestamp::from_second(second).expect("in range");
+        let spec = renewed(LeaseSpec::default(), "a", at(1000));
+        assert!(is_current(&spec, "a", at(1299)));
+        for (identity, second) in [("b", 1001), ("a", 1300), ("a", 900)] {
+            assert!(
+                !is_current(&spec, identity, at(second)),
+                "{identity} at {second}"
+            );
+        }
+    }
 
     #[test]
     fn a_new_holder_is_a_transition() {
