@@ -34,6 +34,7 @@ pub mod snapshot;
 pub mod state;
 pub mod store_auth;
 pub mod timers;
+mod token;
 pub mod ui;
 pub mod upgrade;
 pub mod witness;
@@ -41,6 +42,7 @@ pub mod witness;
 pub use cluster::{Check, ClusterArgs, Output, StatusArgs};
 pub use masters::data_dir::DATA_DIR;
 pub use parse::{parse, parse_flags, subcommand};
+pub use token::{TokenArgs, TokenCommand, TokenRole};
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -100,7 +102,7 @@ pub enum Command {
     /// Every flag can be given in etcd's syntax, as a variable such as ETCD_DATA_DIR (flags take precedence), or in etcd's
     /// configuration file. etcd flags that are not listed here are either ignored or rejected with a reason.
     Store(Box<StoreArgs>),
-    /// Create, list and delete join tokens.
+    /// Create, list and delete join tokens, and change the pre-shared token.
     Token(TokenArgs),
     /// List, remove and promote masters.
     Member(MemberArgs),
@@ -221,8 +223,8 @@ pub struct ServerArgs {
     /// URL of a master whose cluster to join as an additional master; requires --token. Ignored once this master has joined.
     #[arg(long, value_name = "https://HOST:6443", help_heading = "Cluster")]
     pub join: Option<String>,
-    /// Join token, from `xebec token create --role server`; or, after `xebec snapshot restore`, the server token
-    /// (DATA_DIR/server/token). Prefer the environment variable to the flag.
+    /// Pre-shared token of your choice, the same on all machines; or a join token from `xebec token create --role server`; or, after
+    /// `xebec snapshot restore`, the server token (DATA_DIR/server/token). Prefer the environment variable to the flag.
     #[arg(
         long,
         env = "XEBEC_TOKEN",
@@ -230,6 +232,9 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub token: Option<String>,
+    /// A second pre-shared token, with which only agents can join. Prefer --config or --agent-token-file to the flag.
+    #[arg(long, value_name = "TOKEN", help_heading = "Cluster")]
+    pub agent_token: Option<String>,
     /// Reset a stopped master as `xebec cluster reset` does, then exit.
     #[arg(long, help_heading = "Cluster")]
     pub cluster_reset: bool,
@@ -316,7 +321,7 @@ pub struct AgentArgs {
     /// URL of any master of the cluster.
     #[arg(long, value_name = "https://HOST:6443")]
     pub server: String,
-    /// Join token; not needed once the node has joined. Prefer the environment variable to the flag.
+    /// Pre-shared token or join token; not needed once the node has joined. Prefer the environment variable to the flag.
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// Directory for all state.
@@ -351,38 +356,6 @@ pub struct AgentArgs {
     pub log: LogArgs,
 }
 
-/// `xebec token`.
-#[derive(Args, Debug, Clone)]
-pub struct TokenArgs {
-    #[command(subcommand)]
-    pub command: TokenCommand,
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-}
-
-#[derive(Subcommand, Debug, Clone)]
-pub enum TokenCommand {
-    /// Create a token and print it. Keep it secret: anyone who has it can join.
-    Create {
-        /// Role that the token can join as.
-        #[arg(long, value_enum, default_value_t = TokenRole::Agent)]
-        role: TokenRole,
-        /// How long the token is valid, e.g. 30m, 24h; 0 never expires.
-        #[arg(long, value_name = "TIME", default_value = "24h")]
-        ttl: String,
-        /// Description, shown by `xebec token list`.
-        #[arg(long, default_value = "")]
-        description: String,
-    },
-    /// List the tokens, without their secrets.
-    List,
-    /// Delete a token. Nodes that have already joined are not affected.
-    Delete {
-        /// The token, or the six characters of its id.
-        token: String,
-    },
-}
-
 /// `xebec member`.
 #[derive(Args, Debug, Clone)]
 pub struct MemberArgs {
@@ -406,14 +379,6 @@ pub enum MemberCommand {
         /// ID or name of the master.
         member: String,
     },
-}
-
-/// Who may join with a token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum TokenRole {
-    Agent,
-    Server,
-    Witness,
 }
 
 /// Flags of `xebec store`, named as etcd's.

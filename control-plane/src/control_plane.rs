@@ -232,10 +232,15 @@ impl ControlPlane {
         self.api.backend()
     }
 
+    /// A client in the process that has all permissions.
+    pub fn admin(&self) -> Client {
+        Client::new(self.api.backend(), superuser())
+    }
+
     /// What keeps the addresses at which Prometheus finds the masters.
     pub fn scrape_targets(&self) -> ScrapeTargets {
         ScrapeTargets {
-            client: Client::new(self.api.backend(), superuser()),
+            client: self.admin(),
             reader: self.api.reader(),
         }
     }

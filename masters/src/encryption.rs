@@ -10,7 +10,7 @@ use rand::Rng;
 /// The format version: the first byte of the encrypted data.
 const VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
-/// A token's secret holds 82 random bits, so this need not be many.
+/// A generated secret holds 82 random bits, and a weak pre-shared token gets a warning, so this need not be many.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 /// Additional authenticated data, so that no other ciphertext is mistaken for a key bundle.
 const PURPOSE: &[u8] = b"xebec masters bundle";
@@ -50,6 +50,16 @@ pub fn decrypt(secret: &str, encrypted: &[u8]) -> Result<Vec<u8>> {
         .open_in_place(nonce, Aad::from(PURPOSE), &mut data)
         .map_err(|_| anyhow!("the data was encrypted with another token"))?;
     Ok(plain.to_vec())
+}
+
+/// As [`encrypt`], in hexadecimal digits.
+pub fn encrypt_text(secret: &str, plain: &str) -> Result<String> {
+    encrypt(secret, plain.as_bytes()).map(hex::encode)
+}
+
+/// None if the secret is wrong or the text is damaged.
+pub fn decrypt_text(secret: &str, encrypted: &str) -> Option<String> {
+    String::from_utf8(decrypt(secret, &hex::decode(encrypted).ok()?).ok()?).ok()
 }
 
 fn key(secret: &str, salt: &[u8]) -> Result<RandomizedNonceKey> {

@@ -18,7 +18,7 @@ use super::join_client::{MASTER, ask};
 use super::member::{Member, peer_url};
 use super::{encryption, rejoin, reset, staging, stored_keys};
 use crate::Options;
-use crate::join_token::JoinToken;
+use crate::join_token::{JoinToken, Token};
 use crate::settings::LastStart;
 
 /// Kept below `DATA_DIR/server` of a master that joined: whom its member asks who it is.
@@ -59,11 +59,8 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
     if let Some(joined) = rejoin::carry_out(options, server, member).await? {
         return Ok(joined.bootstrap());
     }
-    // A variable of the environment may be there and hold nothing.
-    let token = options.token.as_deref().filter(|token| !token.is_empty());
-    let token = token.map(str::parse::<JoinToken>);
-    let token = token.transpose().context("--token")?;
-    if let Some(token) = &token {
+    let token = Token::from_flag(options.token.as_deref()).context("--token")?;
+    if let Some(Token::Generated(token)) = &token {
         check_cluster(server, token)?;
     }
 
@@ -102,7 +99,7 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
             server.display()
         ),
         (false, None, None) => {
-            if token.is_some() {
+            if let Some(Token::Generated(_)) = token {
                 bail!("--token needs --join: add --join https://MASTER:6443");
             }
             Ok(Bootstrap::Alone)
@@ -163,7 +160,7 @@ fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
 pub async fn join(
     options: &Options,
     first: &str,
-    token: &JoinToken,
+    token: &Token,
     server: &Path,
     member: &Member<'_>,
 ) -> Result<Joined> {
@@ -180,7 +177,8 @@ pub async fn join(
     let node_key =
         (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
-    let response: JoinResponse = ask(&MASTER, first, token, &request, node_key).await?;
+    let (response, token): (JoinResponse, _) =
+        ask(&MASTER, first, token, &request, node_key, member.health).await?;
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
     let bundle = Bundle::from_json(&encryption::decrypt(&token.bootstrap.secret, &encrypted)?)?;
     ensure!(

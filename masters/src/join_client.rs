@@ -3,47 +3,101 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use health::Health;
 use http::header::CONTENT_TYPE;
 use kube::config::AuthInfo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::join_token::JoinToken;
+use crate::join_token::{self, JoinToken, Token};
+use crate::pre_shared::{ExchangeError, exchange};
 
 /// How often a cluster that cannot decide is asked again, and the first wait; each further one is twice as long.
 const ATTEMPTS: u32 = 5;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
+/// Between exchanges of a pre-shared token that succeed, since each creates a Secret.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// As what a machine joins.
 pub struct Role {
     path: &'static str,
-    /// As in `xebec token create --role`.
-    token: &'static str,
+    token: join_token::Role,
     name: &'static str,
     plural: &'static str,
 }
 
 pub const MASTER: Role = Role {
     path: super::PATH,
-    token: "server",
+    token: join_token::Role::Server,
     name: "master",
     plural: "masters",
 };
 pub const WITNESS: Role = Role {
     path: "/xebec/masters/witness",
-    token: "witness",
+    token: join_token::Role::Witness,
     name: "witness",
     plural: "witnesses",
 };
 
-/// Asks until the cluster can decide: it may be electing, or have another master that joins.
+/// Returns the response, and the join token that it was given for. With a pre-shared token it waits until the cluster exists.
 pub async fn ask<T: DeserializeOwned>(
+    role: &Role,
+    first: &str,
+    token: &Token,
+    request: &(impl Serialize + Sync),
+    node_key: Option<String>,
+    health: &Health,
+) -> Result<(T, JoinToken)> {
+    let pre_shared = match token {
+        Token::PreShared(token) => token,
+        Token::Generated(token) => {
+            let response = ask_with(role, first, token, request, node_key).await?;
+            return Ok((
+                response.map_err(|error| explained(role, first, error))?,
+                token.clone(),
+            ));
+        }
+    };
+    let check = health.check("join", "start that master, or correct --join");
+    let mut backoff = FIRST_RETRY;
+    loop {
+        let token = match exchange(first, role.token, pre_shared).await {
+            Err(ExchangeError::Unavailable(why)) => {
+                check.fail(format_args!("waiting to join at {first}: {why}"));
+                tokio::time::sleep(FIRST_RETRY).await;
+                continue;
+            }
+            exchanged => exchanged?,
+        };
+        let error = match ask_with(role, first, &token, request, node_key.clone()).await {
+            Ok(Ok(response)) => {
+                check.pass();
+                return Ok((response, token));
+            }
+            Ok(Err(error)) if is_final(&error) => return Err(explained(role, first, error)),
+            Ok(Err(error)) => explained(role, first, error),
+            Err(error) => error,
+        };
+        check.fail(format_args!("waiting to join at {first}: {error:#}"));
+        tokio::time::sleep(backoff).await;
+        backoff = MAX_BACKOFF.min(backoff * 2);
+    }
+}
+
+/// Behind a load balancer, another master may not know a new token yet.
+fn is_final(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if !matches!(status.code, 401 | 429 | 500..))
+}
+
+/// Asks until the cluster can decide: it may be electing, or have another master that joins. The outer error means that nothing
+/// was sent.
+async fn ask_with<T: DeserializeOwned>(
     role: &Role,
     first: &str,
     token: &JoinToken,
     request: &(impl Serialize + Sync),
     node_key: Option<String>,
-) -> Result<T> {
+) -> Result<Result<T, kube::Error>> {
     // Nothing secret is sent before this has found the cluster that the token names.
     let ca = node::cluster_ca(first, &token.ca_hash).await?;
     let mut config = kube::Config::new(first.parse().context("--join")?);
@@ -66,11 +120,10 @@ pub async fn ask<T: DeserializeOwned>(
                 tokio::time::sleep(delay).await;
                 delay *= 2;
             }
-            response => return response.map_err(|error| explained(role, first, error)),
+            response => return Ok(response),
         }
     }
-    let last = ask_once(&client, role, body).await;
-    last.map_err(|error| explained(role, first, error))
+    Ok(ask_once(&client, role, body).await)
 }
 
 async fn ask_once<T: DeserializeOwned>(
@@ -93,6 +146,7 @@ fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
         plural,
         ..
     } = role;
+    let token = token.name();
     match error {
         kube::Error::Api(status) if status.code == 401 => anyhow::anyhow!(
             "the cluster does not know this token: it is wrong, was deleted or has expired; create a new one with `xebec token \

@@ -3,11 +3,28 @@
 //!
 //! Upstream: `staging/src/k8s.io/cluster-bootstrap/token`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Context, Error, Result, ensure};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ObjectMeta;
 use rand::Rng;
+use serde::{Deserialize, Serialize};
+
+use crate::pre_shared::PreSharedToken;
+
+pub const NAMESPACE: &str = "kube-system";
+pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+pub const NAME_PREFIX: &str = "bootstrap-token-";
+/// The group that may ask for a node's certificate.
+const AGENT_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+/// The group that may become a master and is given the cluster's keys.
+const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
+/// The group that may become the witness, which is given none of them.
+const WITNESS_GROUP: &str = "system:bootstrappers:xebec:witnesses";
 
 /// Says which form the token has.
 const PREFIX: &str = "K10";
@@ -15,7 +32,58 @@ const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
 const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// A whole token.
+const WHOLE_LINE: &str = "use the whole line that `xebec token create` printed";
+
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("the token does not say which cluster to trust: {WHOLE_LINE}")]
+    NoHash,
+    #[error("the hash in the token is not 64 hexadecimal digits: {WHOLE_LINE}")]
+    Hash,
+    #[error("the token must end with six letters or digits, a dot and sixteen more: {WHOLE_LINE}")]
+    Bootstrap,
+    #[error("a pre-shared token must not begin with {PREFIX}, as generated tokens do")]
+    Prefix,
+    #[error("the token must be one line of text")]
+    NotOneLine,
+}
+
+/// As what a machine joins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Agent,
+    Server,
+    Witness,
+}
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Agent => "agent",
+            Self::Server => "server",
+            Self::Witness => "witness",
+        }
+    }
+}
+
+/// The value of `--token`.
+#[derive(Clone)]
+pub enum Token {
+    Generated(JoinToken),
+    PreShared(PreSharedToken),
+}
+
+impl Token {
+    /// An empty flag or environment variable means no token.
+    pub fn from_flag(text: Option<&str>) -> Result<Option<Self>, TokenError> {
+        text.filter(|text| !text.is_empty())
+            .map(str::parse)
+            .transpose()
+    }
+}
+
+/// A token that a cluster has generated.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the public key of the cluster's CA.
@@ -31,6 +99,40 @@ pub struct BootstrapToken {
 }
 
 impl BootstrapToken {
+    /// The Secret that makes the token valid, in the form that kubeadm gives it.
+    pub fn to_secret(&self, role: Role, expires: Option<Timestamp>, description: &str) -> Secret {
+        let group = match role {
+            Role::Agent => AGENT_GROUP,
+            Role::Server => SERVER_GROUP,
+            Role::Witness => WITNESS_GROUP,
+        };
+        let mut data = BTreeMap::from([
+            ("token-id", self.id.clone()),
+            ("token-secret", self.secret.clone()),
+            ("usage-bootstrap-authentication", "true".to_owned()),
+            ("auth-extra-groups", group.to_owned()),
+        ]);
+        if role == Role::Agent {
+            data.insert("usage-bootstrap-signing", "true".to_owned());
+        }
+        if let Some(expires) = expires {
+            data.insert("expiration", expires.to_string());
+        }
+        if !description.is_empty() {
+            data.insert("description", description.to_owned());
+        }
+        let bytes = |(key, value): (&str, String)| (key.to_owned(), ByteString(value.into_bytes()));
+        Secret {
+            metadata: ObjectMeta {
+                name: Some(format!("{NAME_PREFIX}{}", self.id)),
+                ..ObjectMeta::default()
+            },
+            type_: Some(SECRET_TYPE.to_owned()),
+            data: Some(data.into_iter().map(bytes).collect()),
+            ..Secret::default()
+        }
+    }
+
     pub fn random() -> Self {
         let mut random = rand::rng();
         let mut word = |length: usize| -> String {
@@ -55,13 +157,13 @@ fn is_word(text: &str, length: usize) -> bool {
 }
 
 impl FromStr for BootstrapToken {
-    type Err = Error;
+    type Err = TokenError;
 
-    fn from_str(text: &str) -> Result<Self> {
+    fn from_str(text: &str) -> Result<Self, TokenError> {
         let parts = text.split_once('.');
         let (id, secret) = parts
             .filter(|(id, secret)| is_id(id) && is_word(secret, SECRET_LENGTH))
-            .context("the token must end with six letters or digits, a dot and sixteen more")?;
+            .ok_or(TokenError::Bootstrap)?;
         Ok(Self {
             id: id.to_owned(),
             secret: secret.to_owned(),
@@ -70,23 +172,57 @@ impl FromStr for BootstrapToken {
 }
 
 impl FromStr for JoinToken {
-    type Err = Error;
+    type Err = TokenError;
 
-    fn from_str(text: &str) -> Result<Self> {
-        let whole = "use the whole line that `xebec token create` printed";
+    fn from_str(text: &str) -> Result<Self, TokenError> {
         let (hash, bootstrap) = text
             .trim()
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once("::"))
-            .with_context(|| format!("the token does not say which cluster to trust: {whole}"))?;
+            .ok_or(TokenError::NoHash)?;
         let mut ca_hash = [0; 32];
-        let decoded = hex::decode_to_slice(hash, &mut ca_hash);
-        ensure!(
-            decoded.is_ok(),
-            "the hash in the token is not 64 hexadecimal digits: {whole}"
-        );
-        let bootstrap = bootstrap.parse().context(whole)?;
+        hex::decode_to_slice(hash, &mut ca_hash).map_err(|_| TokenError::Hash)?;
+        let bootstrap = bootstrap.parse()?;
         Ok(Self { ca_hash, bootstrap })
+    }
+}
+
+impl FromStr for PreSharedToken {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        let mut text = text.trim();
+        if text.starts_with(PREFIX) {
+            // k3s' file `server/token` has the form `K10HASH::USER:SECRET`.
+            let credentials = text
+                .split_once("::")
+                .and_then(|(_, rest)| rest.split_once(':'));
+            text = credentials.ok_or(TokenError::Prefix)?.1;
+        }
+        match text.is_empty() || text.contains(char::is_control) {
+            true => Err(TokenError::NotOneLine),
+            false => Ok(Self(text.to_owned())),
+        }
+    }
+}
+
+impl FromStr for Token {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<Self, TokenError> {
+        match text.parse() {
+            Err(TokenError::Prefix) => text.parse().map(Self::Generated),
+            parsed => parsed.map(Self::PreShared),
+        }
+    }
+}
+
+impl From<JoinToken> for node::EnrollToken {
+    fn from(token: JoinToken) -> Self {
+        Self {
+            ca_hash: token.ca_hash,
+            bootstrap: token.bootstrap.to_string(),
+        }
     }
 }
 
@@ -118,6 +254,28 @@ mod tests {
             bootstrap: BootstrapToken::random(),
         };
         assert!(token.to_string().parse::<JoinToken>().unwrap() == token);
+    }
+
+    #[test]
+    fn other_texts_are_pre_shared_tokens() {
+        for (text, secret, is_weak) in [
+            (" secret\n", "secret", true),
+            ("K10ab::server:a:b", "a:b", true),
+            ("abababababababababababab", "abababababababababababab", true),
+            (
+                "9f86d081884c7d659a2feaa0",
+                "9f86d081884c7d659a2feaa0",
+                false,
+            ),
+        ] {
+            let Ok(Token::PreShared(token)) = text.parse() else {
+                panic!("{text}")
+            };
+            assert_eq!((&*token.0, token.weakness().is_some()), (secret, is_weak));
+        }
+        for text in [" ", "two\nlines", "K10ab", "K10ab::server:"] {
+            assert!(text.parse::<Token>().is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -30,6 +30,7 @@ mod member;
 pub mod metrics;
 mod node_name;
 mod options;
+pub mod pre_shared;
 pub mod quorum;
 pub mod redundancy;
 mod rejoin;

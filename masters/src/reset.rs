@@ -19,7 +19,7 @@ use super::bundle::Bundle;
 use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
 use super::{copy, fencing, rejoin, server_token, settings, stored_keys};
-use crate::join_token::JoinToken;
+use crate::join_token::Token;
 use record::{Former, Record, next_revision};
 
 /// The store's directory in `DATA_DIR/server`.
@@ -131,7 +131,7 @@ pub struct Restore {
 
 impl Restore {
     /// Checks and unpacks the snapshot. `token` is needed where the machine's own server token is not the snapshot's.
-    pub fn prepare(server: &Path, snapshot: &Path, token: Option<&JoinToken>) -> Result<Self> {
+    pub fn prepare(server: &Path, snapshot: &Path, token: Option<&Token>) -> Result<Self> {
         let staging = Staging::begin(server)?;
         staging::check_movable(server, STORE)?;
         let store = staging.path().join(STORE);
@@ -150,7 +150,7 @@ impl Restore {
         let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
         let (bundle, is_same_cluster) = match (by_own, token) {
             (Some(Ok(bundle)), _) => (bundle, server.join("tls/ca.crt").exists()),
-            (_, Some(token)) => (stored_keys::open_bundle(encrypted, token)?, false),
+            (_, Some(token)) => (stored_keys::bundle_of(&restored, token)?, false),
             (_, None) => {
                 encrypted.context(stored_keys::NO_KEYS)?;
                 anyhow::bail!(
@@ -203,11 +203,9 @@ impl Restore {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
             puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
-            puts.extend(
-                current
-                    .get(&settings::KEY)?
-                    .map(|value| (settings::KEY, value)),
-            );
+            for key in [settings::KEY, crate::pre_shared::record::KEY] {
+                puts.extend(current.get(&key)?.map(|value| (key, value)));
+            }
         }
         found(restored, current.own(), &all, current.revision(), puts)
     }

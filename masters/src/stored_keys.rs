@@ -17,7 +17,8 @@ use raft_store::{
 use super::bundle::Bundle;
 use super::staging::Staging;
 use super::{encryption, server_token};
-use crate::join_token::JoinToken;
+use crate::join_token::{JoinToken, Token};
+use crate::pre_shared::record::server_token_of;
 
 /// Outside of what Kubernetes' objects are stored under.
 pub const KEY: &[u8] = b"/xebec/masters-bundle";
@@ -188,13 +189,17 @@ async fn read(store: &Store) -> Result<Option<KeyValue>> {
 }
 
 /// Takes the keys out of the store in `server` and writes them as files, where they are missing.
-pub fn recover(server: &Path, token: &JoinToken) -> Result<()> {
-    let encrypted = StoppedMember::open(&server.join("store"))?.get(KEY)?;
-    let bundle = open_bundle(encrypted, token)?;
+pub fn recover(server: &Path, token: &Token) -> Result<()> {
+    let bundle = bundle_of(&StoppedMember::open(&server.join("store"))?, token)?;
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;
     staging.commit(&[]).map(drop)
+}
+
+/// The bundle in a store, decrypted by the server token or the pre-shared token.
+pub fn bundle_of(member: &StoppedMember, token: &Token) -> Result<Bundle> {
+    open_bundle(member.get(KEY)?, &server_token_of(member, token)?)
 }
 
 /// The bundle in the value of [`KEY`].

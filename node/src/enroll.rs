@@ -41,9 +41,8 @@ const PKI: &str = "pki";
 pub struct EnrollConfig {
     /// `https://HOST:PORT` of any master.
     pub server: String,
-    /// SHA-256 of the public key of the cluster's CA (SubjectPublicKeyInfo), and the bootstrap token `ID.SECRET`. Needed
-    /// only as long as there are no certificates.
-    pub token: Option<EnrollToken>,
+    /// Needed only as long as there are no certificates.
+    pub token: Option<TokenSource>,
     /// The Node object's name.
     pub node_name: String,
     /// The node's InternalIP, which goes into its serving certificate.
@@ -63,6 +62,21 @@ impl EnrollConfig {
             .into_iter()
             .chain(self.further_ips.iter().copied())
     }
+}
+
+/// Where the join token comes from.
+#[derive(Debug, Clone)]
+pub enum TokenSource {
+    /// The operator gave it.
+    Given(EnrollToken),
+    /// A master gives it in exchange for a pre-shared token.
+    Exchange(Arc<dyn TokenExchange>),
+}
+
+/// Gets a join token from a master.
+pub trait TokenExchange: std::fmt::Debug + Send + Sync {
+    /// Asks the master at this URL once.
+    fn exchange<'a>(&'a self, server: &'a str) -> BoxFuture<'a, Result<EnrollToken, EnrollError>>;
 }
 
 /// What of a join token an agent uses.
@@ -147,6 +161,9 @@ pub enum EnrollError {
         "the cluster does not know this token: it is wrong, was deleted or has expired; make a new one with `xebec token create`"
     )]
     UnknownToken,
+    /// The pre-shared token was rejected.
+    #[error(transparent)]
+    Exchange(Box<dyn std::error::Error + Send + Sync>),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File {

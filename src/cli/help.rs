@@ -43,6 +43,7 @@ xebec agent --server https://192.0.2.11:6443 --token TOKEN
 xebec witness --join https://192.0.2.11:6443 --token TOKEN
 xebec store --data-dir /srv/store --listen-client-urls http://127.0.0.1:2379
 xebec token create --role server --ttl 1h
+xebec token rotate --new-token TOKEN
 xebec token list
 xebec token delete abc123
 xebec member list

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use super::node_agent::NodeArgs;
 use super::witness::WitnessArgs;
 use super::{AgentArgs, DATA_DIR, ServerArgs};
+use crate::masters::pre_shared::PreSharedToken;
 use crate::service::Service;
 
 /// What a machine is to be.
@@ -74,6 +75,10 @@ impl Role {
             Role::Witness(args) => &args.token,
         };
         token.as_deref().filter(|token| !token.is_empty())
+    }
+
+    pub fn pre_shared_token(&self) -> Option<PreSharedToken> {
+        self.token()?.parse().ok()
     }
 
     /// Whether the machine is part of a cluster already.

@@ -31,8 +31,6 @@ pub struct Translation<'c> {
     command: &'c Command,
     line: Line,
     errors: Vec<String>,
-    /// Where the last token came from, if it is one of k3s.
-    foreign_token: Option<String>,
 }
 
 #[derive(Default)]
@@ -76,7 +74,6 @@ impl<'c> Translation<'c> {
             command,
             line: Line::default(),
             errors: Vec::new(),
-            foreign_token: None,
         };
         let is_set = |name: &str| {
             environment
@@ -124,17 +121,7 @@ impl<'c> Translation<'c> {
     }
 
     /// Fails with everything that must change.
-    pub fn finish(mut self) -> Result<Line> {
-        if let Some(origin) = self.foreign_token {
-            let is_join = |argument: &OsString| split(&argument.to_string_lossy()).0 == "--join";
-            match self.command.get_name() == "server" && !self.line.arguments.iter().any(is_join) {
-                true => self.line.notices.push(format!("{origin} has no effect: others join with a token that `xebec token create` prints")),
-                false => self.errors.push(format!(
-                    "{origin}: this is no token of Xebec; use the whole line that `xebec token create --role {}` prints on a master",
-                    self.command.get_name()
-                )),
-            }
-        }
+    pub fn finish(self) -> Result<Line> {
         let separator = if self.errors.len() > 1 {
             "change these settings:\n  "
         } else {
@@ -190,7 +177,7 @@ impl<'c> Translation<'c> {
             }
             Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref())
             {
-                Ok(token) => self.set(origin, "token", Some(token.trim())),
+                Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
                 Err(error) => self.errors.push(format!("{origin}: {error}")),
             },
             Some(Effect::Needless(why)) => self
@@ -217,12 +204,6 @@ impl<'c> Translation<'c> {
             };
         };
         let bare = OsString::from(format!("--{name}"));
-        if name == "token" {
-            self.foreign_token = value.is_some_and(is_k3s_token).then(|| origin.to_string());
-            if self.foreign_token.is_some() {
-                return;
-            }
-        }
         self.record_source(origin, name);
         let is_switch = !flag.get_action().takes_values();
         match value {
@@ -244,13 +225,5 @@ impl<'c> Translation<'c> {
         self.line
             .sources
             .extend(source.map(|source| (name.to_owned(), source)));
-    }
-}
-
-/// A shared secret, alone or behind the hash of a CA and a user's name.
-fn is_k3s_token(token: &str) -> bool {
-    match token.split_once("::") {
-        Some((_, credentials)) => credentials.contains(':'),
-        None => !token.is_empty() && !token.starts_with("K10"),
     }
 }

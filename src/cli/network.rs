@@ -79,6 +79,7 @@ impl ServerArgs {
             data_dir: self.data_dir.clone(),
             join: self.join.clone(),
             token: self.token.clone(),
+            agent_token: self.agent_token.clone(),
             disable_agent: self.disable_agent,
             disable_local_storage: self.disable.contains(&Component::LocalStorage),
             settings: self.settings(),

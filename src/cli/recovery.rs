@@ -31,7 +31,7 @@ pub enum RecoveryCommand {
     Restore {
         /// Snapshot file of a master, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
         file: PathBuf,
-        /// Server token of the snapshot's cluster, if this machine does not have it in DATA_DIR/server/token. Prefer the
+        /// Pre-shared token or server token of the snapshot's cluster, if this machine lacks its DATA_DIR/server/token. Prefer the
         /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
         token: Option<String>,

@@ -14,7 +14,7 @@ pub struct WitnessArgs {
     /// URL of any master of the cluster; requires --token. Ignored once this witness has joined.
     #[arg(long, visible_alias = "server", value_name = "https://HOST:6443")]
     pub join: Option<String>,
-    /// Join token, from `xebec token create --role witness`. Prefer the environment variable to the flag.
+    /// Pre-shared token, or a join token from `xebec token create --role witness`. Prefer the environment variable to the flag.
     #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     /// Directory for all state.

@@ -4,15 +4,16 @@
 
 use std::fs::File;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use health::Health;
-use node::{AgentConfig, EnrollConfig, EnrollToken, Enrolled};
+use node::{AgentConfig, EnrollConfig, Enrolled, TokenSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::AgentArgs;
 use crate::data_disk::DataDisk;
-use crate::join_token::JoinToken;
+use crate::join_token::Token;
 use crate::process::{self, StopSignals, notify_ready, notify_stopping};
 use crate::service::Service;
 use crate::{data_dir, health_socket, logging, machine};
@@ -67,12 +68,11 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     }
 }
 
-fn token(args: &AgentArgs) -> Result<Option<EnrollToken>> {
-    let token = args.token.as_deref().map(str::parse::<JoinToken>);
-    let token = token.transpose().context("--token")?;
-    Ok(token.map(|token| EnrollToken {
-        ca_hash: token.ca_hash,
-        bootstrap: token.bootstrap.to_string(),
+fn token(args: &AgentArgs) -> Result<Option<TokenSource>> {
+    let token = Token::from_flag(args.token.as_deref()).context("--token")?;
+    Ok(token.map(|token| match token {
+        Token::Generated(token) => TokenSource::Given(token.into()),
+        Token::PreShared(token) => TokenSource::Exchange(Arc::new(token)),
     }))
 }
 
@@ -80,7 +80,7 @@ fn token(args: &AgentArgs) -> Result<Option<EnrollToken>> {
 async fn enroll(
     args: &AgentArgs,
     node_name: String,
-    token: Option<EnrollToken>,
+    token: Option<TokenSource>,
     health: &Health,
 ) -> Result<(File, Enrolled)> {
     let disk = DataDisk::new(Service::AGENT, args.config.as_deref(), &args.data_dir);

@@ -14,6 +14,9 @@ use node::PreflightFailure;
 
 use crate::cli::install::Role;
 use crate::cli::node_agent::ProxyMode;
+use crate::masters::pre_shared::WEAKNESS_FIX;
+
+pub(super) use master::responds as master_responds;
 
 /// For the datastore with its reserve, and a few images.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -35,12 +38,19 @@ pub async fn report(role: &Role, all: bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(role))).into();
     found.push(("network", network::check(role).await));
     if let Some(url) = role.master() {
-        let master = master::check(url, role.has_begun()).await;
+        let master =
+            master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token().filter(|_| can_join) {
             found.push(("token", token::check(role, url, token).await));
         }
+    }
+    if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
+        found.push((
+            "token",
+            vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)],
+        ));
     }
     let mut errors = Vec::new();
     for (name, lacks) in found {

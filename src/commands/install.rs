@@ -13,7 +13,7 @@ use super::{check, status};
 use crate::cli::install::{InstallArgs, Role};
 use crate::cli::{ClusterArgs, ServerArgs};
 use crate::data_disk::{DataDisk, Missing, VOLUMES};
-use crate::join_token::JoinToken;
+use crate::join_token::Token;
 use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
 use crate::{config_file, data_dir, machine, poll};
 
@@ -27,11 +27,8 @@ const SYSTEMD_POLL: Duration = Duration::from_secs(1);
 pub async fn run(args: InstallArgs) -> Result<()> {
     let (role, service) = (&args.role, args.role.service());
     refuse_what_cannot_be(&args)?;
-    let token = role
-        .token()
-        .map(str::parse::<JoinToken>)
-        .transpose()
-        .context("--token")?;
+    let token = role.token();
+    Token::from_flag(token).context("--token")?;
     if !args.no_start && !args.skip_checks {
         check::report(role, false)
             .await
@@ -56,7 +53,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         changed = true;
     }
     if token.is_some() {
-        set_token(service, token.as_ref())?;
+        set_token(service, token)?;
         // With a token the operator asks for a join, also where data have been.
         if !role.has_begun() {
             atomic_file::remove(&service.data_dir_record())?;
@@ -127,7 +124,7 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
         );
     }
     match DataDisk::new(service, Some(&service.config_file()), role.data_dir()).check() {
-        Err(Missing::Data { .. }) if role.token().is_some() => {}
+        Err(Missing::Data { .. }) if role.token().is_some() && role.master().is_some() => {}
         Err(missing) => bail!("{missing}: {}", missing.fix()),
         Ok(()) => {}
     }
@@ -208,7 +205,7 @@ fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
 }
 
 /// Other variables of the file stay, such as those of a proxy.
-fn set_token(service: Service, token: Option<&JoinToken>) -> Result<()> {
+fn set_token(service: Service, token: Option<&str>) -> Result<()> {
     let file = service.environment_file();
     let text = match file.exists() {
         true => {
@@ -218,12 +215,28 @@ fn set_token(service: Service, token: Option<&JoinToken>) -> Result<()> {
     };
     let others = text.lines().filter(|line| !line.starts_with(TOKEN));
     let mut text: String = others.flat_map(|line| [line, "\n"]).collect();
-    text.extend(token.map(|token| format!("{TOKEN}{token}\n")));
+    text.extend(token.map(|token| format!("{TOKEN}{}\n", quoted(token.trim()))));
     match text.is_empty() {
         true => atomic_file::remove(&file)?,
         false => atomic_file::write_private(&file, text)?,
     }
     Ok(())
+}
+
+/// A value as both systemd's `EnvironmentFile` and a shell read it.
+fn quoted(value: &str) -> String {
+    if value
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c))
+    {
+        return value.to_owned();
+    }
+    let escaped = ['\\', '"', '$', '`']
+        .iter()
+        .fold(value.to_owned(), |text, c| {
+            text.replace(*c, &format!("\\{c}"))
+        });
+    format!("\"{escaped}\"")
 }
 
 fn provide_images(data_dir: &Path) -> Result<()> {

@@ -12,7 +12,7 @@ use super::token;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
 use crate::cli::s3::S3Args;
 use crate::cli::{ClusterArgs, TokenRole};
-use crate::join_token::JoinToken;
+use crate::join_token::{JoinToken, Role, Token};
 use crate::masters::{self, Restore};
 
 /// How long the token lasts that a rejoin makes: a master that is not installed is started by hand.
@@ -40,18 +40,14 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
     Ok(())
 }
 
-fn parse(token: Option<String>) -> Result<Option<JoinToken>> {
-    let token = token.filter(|token| !token.is_empty());
-    token
-        .map(|token| token.parse())
-        .transpose()
-        .context("--token")
+fn parse(token: Option<String>) -> Result<Option<Token>> {
+    Token::from_flag(token.as_deref()).context("--token")
 }
 
 async fn prepare(
     master: &LocalMaster,
     mut file: PathBuf,
-    token: Option<JoinToken>,
+    token: Option<Token>,
     s3: &S3Args,
 ) -> Result<Restore> {
     let server = master.server();
@@ -129,13 +125,14 @@ fn explain_copy(former: &[raft_store::Member]) {
     );
 }
 
-async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<JoinToken>) -> Result<()> {
+async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<Token>) -> Result<()> {
     let server = existing(master)?;
     let url = url.or_else(|| masters::successor(&server)).context(
         "this master was not notified of a restore or reset: specify a master of the cluster with --join https://MASTER:6443",
     )?;
     let token = match token {
-        Some(token) => token,
+        Some(Token::Generated(token)) => token,
+Some(Token::PreShared(token)) => masters::pre_shared::exchange(&url, Role::Server, &token).await.with_context(|| format!("cannot join at {url}"))?,
         None => make_token(&master.data_dir, &url).await.with_context(|| {
             format!(
                 "cannot create a token at {url}; specify another master with --join, or pass --token from `xebec token create --role server`"

@@ -6,6 +6,7 @@ mod addons;
 mod address;
 mod api_vip;
 mod own_node;
+mod pre_shared;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -112,6 +113,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
 /// Validates the flags and reads the files that they name. `xebec check` calls this too, so that what it passes starts.
 pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<backups::Bucket>)> {
     args.inflight.check()?;
+    args.master_options().pre_shared_tokens()?;
     args.timers.fixed()?;
     Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
@@ -299,8 +301,9 @@ async fn start(
         store: store.clone(),
         server: server.to_owned(),
     };
-    let extensions =
+    let mut extensions =
         extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
+    let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
     config.local_storage &= !record.disable_local_storage;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
@@ -328,6 +331,7 @@ async fn start(
             return Err(error);
         }
     };
+    pre_shared::start(issuer, &control_plane, pki.clone(), health, lifetime);
     masters::warn_about_two(&store);
     show_metrics(&store, front, living, &control_plane, identified, lifetime);
     // Not before the store holds the cluster's keys.

@@ -1,31 +1,21 @@
-//! `xebec token`: bootstrap tokens, kept as Secrets in `kube-system` in the form that kubeadm gives them.
+//! `xebec token`: bootstrap tokens, kept as Secrets in `kube-system` in the form that kubeadm gives them, and pre-shared tokens.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/token.go`.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use comfy_table::{Table, presets::NOTHING};
-use k8s_openapi::ByteString;
+use http::Request;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::{DeleteParams, ListParams, ObjectMeta, PostParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 
 use crate::cli::{ClusterArgs, TokenArgs, TokenCommand, TokenRole};
-use crate::join_token::{BootstrapToken, JoinToken, is_id};
+use crate::join_token::{BootstrapToken, JoinToken, NAME_PREFIX, NAMESPACE, SECRET_TYPE, is_id};
+use crate::masters::pre_shared::{self, PreSharedToken};
 use crate::masters::settings;
-
-const NAMESPACE: &str = "kube-system";
-const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-const NAME_PREFIX: &str = "bootstrap-token-";
-/// The group that may ask for a node's certificate.
-const AGENT_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
-/// The group that may become a master and is given the cluster's keys.
-const SERVER_GROUP: &str = "system:bootstrappers:xebec:masters";
-/// The group that may become the witness, which is given none of them.
-const WITNESS_GROUP: &str = "system:bootstrappers:xebec:witnesses";
 
 pub async fn run(args: TokenArgs) -> Result<()> {
     let client = args.cluster.client().await?;
@@ -42,6 +32,9 @@ pub async fn run(args: TokenArgs) -> Result<()> {
             );
             print_hint(&args.cluster, role).await
         }
+        TokenCommand::Rotate {
+            new_token, agent, ..
+        } => rotate(&client, new_token, agent).await,
         TokenCommand::List => list(&api).await,
         TokenCommand::Delete { token } => delete(&api, &token).await,
     }
@@ -75,7 +68,7 @@ pub(super) async fn create(
     let ca_hash = cluster.ca_hash().await?;
     let expires = expiration(ttl, Timestamp::now())?;
     let bootstrap = BootstrapToken::random();
-    let secret = secret(&bootstrap, role, expires, description);
+    let secret = bootstrap.to_secret(role.into(), expires, description);
     let api: Api<Secret> = Api::namespaced(client, NAMESPACE);
     api.create(&PostParams::default(), &secret).await?;
     Ok(JoinToken { ca_hash, bootstrap })
@@ -95,42 +88,36 @@ fn expiration(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>> {
     Ok(Some(Timestamp::from_second(end.as_second())?))
 }
 
-fn secret(
-    token: &BootstrapToken,
-    role: TokenRole,
-    expires: Option<Timestamp>,
-    description: &str,
-) -> Secret {
-    let group = match role {
-        TokenRole::Agent => AGENT_GROUP,
-        TokenRole::Server => SERVER_GROUP,
-        TokenRole::Witness => WITNESS_GROUP,
+async fn rotate(client: &kube::Client, new_token: Option<String>, agent: bool) -> Result<()> {
+    let path = format!(
+        "{}/{}",
+        pre_shared::PATH,
+        if agent { "agent" } else { "server" }
+    );
+    let (request, done) = match new_token {
+        None => (Request::delete(path).body(Vec::new())?, "disabled"),
+        Some(text) => {
+            if let Some(weakness) = text
+                .parse::<PreSharedToken>()
+                .context("--new-token")?
+                .weakness()
+            {
+                eprintln!("warning: {weakness}");
+            }
+            (Request::put(path).body(text.into_bytes())?, "changed")
+        }
     };
-    let mut data = BTreeMap::from([
-        ("token-id", token.id.clone()),
-        ("token-secret", token.secret.clone()),
-        ("usage-bootstrap-authentication", "true".to_owned()),
-        ("auth-extra-groups", group.to_owned()),
-    ]);
-    if role == TokenRole::Agent {
-        data.insert("usage-bootstrap-signing", "true".to_owned());
+    match client.request_text(request).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            bail!("pre-shared tokens need masters of version 0.4 or later")
+        }
+        response => response?,
+    };
+    println!("The pre-shared token is {done}. Machines that have joined are not affected.");
+    if !agent {
+        println!("Older snapshots still open with the old token.");
     }
-    if let Some(expires) = expires {
-        data.insert("expiration", expires.to_string());
-    }
-    if !description.is_empty() {
-        data.insert("description", description.to_owned());
-    }
-    let bytes = |(key, value): (&str, String)| (key.to_owned(), ByteString(value.into_bytes()));
-    Secret {
-        metadata: ObjectMeta {
-            name: Some(format!("{NAME_PREFIX}{}", token.id)),
-            ..ObjectMeta::default()
-        },
-        type_: Some(SECRET_TYPE.to_owned()),
-        data: Some(data.into_iter().map(bytes).collect()),
-        ..Secret::default()
-    }
+    Ok(())
 }
 
 async fn list(api: &Api<Secret>) -> Result<()> {

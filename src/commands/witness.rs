@@ -46,7 +46,7 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         disk.wait(&health).await;
         let used = data_dir::open(&args.data_dir, "witness")?;
         let address = async |given| await_address(args, given, &health).await;
-        let joined = Joined::begin(&args.options(), name, &folder, address).await?;
+        let joined = Joined::begin(&args.options(), name, &folder, &health, address).await?;
         let store = joined.open(&folder, timers, &health).await?;
         disk.record();
         anyhow::Ok((used, joined.name, store))

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::certificate;
 
-use crate::join_token::JoinToken;
+use crate::join_token::Token;
 
 use crate::join_client::{WITNESS, ask};
 use crate::member::{Timers, open_verifying, peer_url};
@@ -66,6 +66,7 @@ impl Joined {
         options: &Options,
         name: String,
         folder: &Path,
+        health: &health::Health,
         await_address: impl AsyncFn(Option<IpAddr>) -> IpAddr,
     ) -> Result<Self> {
         let token = options.token.as_deref().filter(|token| !token.is_empty());
@@ -78,7 +79,7 @@ impl Joined {
         let (master, token) = options.join.as_deref().zip(token).context(
             "a new witness needs --join https://MASTER:6443 and --token: create one with `xebec token create --role witness` on a master",
         )?;
-        let token: JoinToken = token.parse().context("--token")?;
+        let token: Token = token.parse().context("--token")?;
         let address = await_address(options.advertise_address).await;
         let address = SocketAddr::new(address, options.store_peer_port);
         // The port is tried before the cluster counts on it.
@@ -90,12 +91,13 @@ impl Joined {
             address,
             request: key.request.clone(),
         };
-        let response: JoinResponse = ask(
+        let (response, _): (JoinResponse, _) = ask(
             &WITNESS,
             master.trim_end_matches('/'),
             &token,
             &request,
             None,
+            health,
         )
         .await?;
         let pem = key

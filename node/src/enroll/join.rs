@@ -11,9 +11,11 @@ use node_core::tasks::Tasks;
 use node_server::healthz::startup_check;
 
 use super::request::{Purpose, Subject};
-use super::{EnrollError, Enrolled, request, trust};
+use super::{EnrollError, EnrollToken, Enrolled, TokenSource, request, trust};
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
+/// Each exchange of a pre-shared token creates a Secret.
+const ATTEMPTS_PER_EXCHANGE: u32 = 20;
 /// A connection that is silent for this long is given up.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -41,9 +43,28 @@ impl Enrolled {
         }
     }
 
-    /// Nothing on the disk is replaced before the cluster has given a certificate.
     async fn join(&self, server: &str) -> Result<(), EnrollError> {
-        let token = self.config.token.as_ref().ok_or(EnrollError::NoToken)?;
+        let token = match self.config.token.as_ref().ok_or(EnrollError::NoToken)? {
+            TokenSource::Given(token) => return self.join_with(server, token).await,
+            TokenSource::Exchange(pre_shared) => pre_shared.exchange(server).await?,
+        };
+        for _ in 1..ATTEMPTS_PER_EXCHANGE {
+            match self.join_with(server, &token).await {
+                // Behind a load balancer, another master may not know the new token yet.
+                Err(error)
+                    if error.is_transient() || matches!(error, EnrollError::UnknownToken) =>
+                {
+                    self.check().fail(error)
+                }
+                outcome => return outcome,
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        self.join_with(server, &token).await
+    }
+
+    /// Nothing on the disk is replaced before the cluster has given a certificate.
+    async fn join_with(&self, server: &str, token: &EnrollToken) -> Result<(), EnrollError> {
         let ca = trust::cluster_ca(server, &token.ca_hash).await?;
         let client = token_client(server, &ca, &token.bootstrap)?;
         let pair =
@@ -106,9 +127,14 @@ impl Enrolled {
             let mut answers = answers.iter();
             answers.find(|(_, found)| found.iter().any(|hash| hashes.contains(hash)))
         };
-        let of_token = self.config.token.as_ref().map(|token| token.ca_hash);
-        let of_token = with_ca(of_token.as_slice());
-        match (with_ca(&self.files.ca_hashes()?), answers.first()) {
+        let trusted = with_ca(&self.files.ca_hashes()?);
+        let of_token = match &self.config.token {
+            Some(TokenSource::Given(token)) => with_ca(&[token.ca_hash]),
+            // A master that lost its disk founds an empty cluster with the same pre-shared token. Joining that would stop all pods.
+            Some(TokenSource::Exchange(_)) => trusted,
+            None => None,
+        };
+        match (trusted, answers.first()) {
             (Some(_), _) if unauthorized => {
                 // One that is good by this clock is kept: the master's clock is wrong, and it would issue a worse one.
                 if self.files.has_usable_client(SystemTime::now())? {

@@ -18,7 +18,7 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
             Effect::Renamed("join") => "the same flag; on a master `--join`".to_owned(),
             Effect::Renamed(flag) | Effect::Sets(flag) => format!("`--{flag}`"),
             Effect::Component(_) => "translated as below".to_owned(),
-            Effect::TokenFile => "`--token` with the file's content".to_owned(),
+            Effect::TokenFile => "the flag without `-file`, with the file's content".to_owned(),
             Effect::Needless(why) => format!("No effect: {why}."),
             Effect::Refused(instead) => format!("**Refused**: {instead}."),
         };

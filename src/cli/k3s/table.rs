@@ -12,7 +12,7 @@ pub enum Effect {
     Sets(&'static str),
     /// Its value is a flag of a component: one of these, or of [`ANY_COMPONENT`].
     Component(&'static [Row]),
-    /// Its value is a file that holds `--token`.
+    /// Its value is a file that holds the value of the flag without `-file`.
     TokenFile,
     /// It is accepted, with this reason why it has no effect.
     Needless(&'static str),
@@ -43,8 +43,8 @@ pub const FLAGS: &[Row] = &[
     ("write-kubeconfig-group K3S_KUBECONFIG_GROUP", Same),
     ("cluster-init K3S_CLUSTER_INIT", Needless("more masters can join any first master")),
     ("K3S_DATA_DIR K3S_CLUSTER_RESET", Needless("only the flag counts, so that a leftover variable cannot move or reset a cluster")),
-    ("agent-token K3S_AGENT_TOKEN", Needless("`xebec token create` prints a token that only agents can join with")),
-    ("agent-token-file K3S_AGENT_TOKEN_FILE", Needless("`xebec token create` prints a token that only agents can join with")),
+    ("agent-token K3S_AGENT_TOKEN", Same),
+    ("agent-token-file K3S_AGENT_TOKEN_FILE", TokenFile),
 
     ("disable=local-storage disable=servicelb disable=coredns disable-agent disable-kube-proxy disable-network-policy", Same),
     ("disable=traefik", Needless("Traefik is installed only with --ingress-controller traefik")),

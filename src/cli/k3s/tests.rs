@@ -23,9 +23,9 @@ fn lines_are_translated() {
         ("server --https-port 1 --controllers -ttl --nothing x -h", "--https-port 1 --controllers -ttl --nothing x -h", 0),
         ("server -d /d -s URL --https-listen-port 0 -v 2", "--data-dir=/d --join=URL --https-port=0", 1),
         ("K3S_URL=a K3S_KUBECONFIG_MODE=644 K3S_VERSION=1 agent -s b", "--server=a --server=b", 1),
-        ("K3S_TOKEN=secret K3S_DATA_DIR=/d K3S_URL= server --cluster-init", "", 3),
+        ("K3S_TOKEN=secret K3S_DATA_DIR=/d K3S_URL= server --cluster-init", "--token=secret", 2),
         ("K3S_TOKEN=secret XEBEC_TOKEN=K10a::b agent", "", 0),
-        ("K3S_TOKEN=secret agent -t K10a::b", "--token=K10a::b", 0),
+        ("K3S_TOKEN=secret agent -t K10a::b", "--token=secret --token=K10a::b", 0),
         ("server --disable traefik,servicelb --disable=coredns", "--disable=servicelb --disable=coredns", 1),
         ("server --disable-agent --disable-kube-proxy=true --disable-agent=false --docker=false", "--disable-kube-proxy", 0),
         ("server --flannel-backend host-gw --selinux --debug", "--network-backend=routes --selinux --log-level=debug", 0),
@@ -49,10 +49,6 @@ fn what_cannot_work_is_named_without_its_value() {
         (
             "K3S_DATASTORE_ENDPOINT=mysql://s3cret server",
             "K3S_DATASTORE_ENDPOINT: the datastore is embedded",
-        ),
-        (
-            "server --join URL --token K10a::server:s3cret",
-            "--token: this is no token of Xebec",
         ),
         (
             "server --kube-apiserver-arg data-dir=s3cret",

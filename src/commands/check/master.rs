@@ -13,8 +13,15 @@ const NOTICED_SECONDS: u64 = 5;
 /// Tokens that were just issued are refused.
 const FATAL_SECONDS: u64 = 60;
 
-/// A machine that has joined knows other masters, too.
-pub async fn check(url: &str, has_joined: bool) -> Vec<PreflightFailure> {
+pub async fn responds(url: &str) -> bool {
+    matches!(
+        tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await,
+        Ok(Ok(_))
+    )
+}
+
+/// `may_be_down`: the machine has joined and knows other masters, or it will wait for this one.
+pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
     let theirs = tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await;
     let lack = match theirs.context("timed out").flatten() {
         Ok(theirs) => {
@@ -29,7 +36,7 @@ pub async fn check(url: &str, has_joined: bool) -> Vec<PreflightFailure> {
             })
         }
         Err(error) => Some(PreflightFailure {
-            is_fatal: !has_joined,
+            is_fatal: !may_be_down || !url.starts_with("https://"),
             what: format!("cannot reach {url}: {}", error.root_cause()),
             fix: match url
                 .parse::<http::Uri>()

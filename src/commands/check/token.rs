@@ -10,12 +10,16 @@ use serde_json::json;
 
 use crate::cli::install::Role;
 use crate::errors::describe;
-use crate::join_token::JoinToken;
+use crate::join_token::{self, JoinToken};
 use crate::masters::PATH;
+use crate::masters::pre_shared::{ExchangeError, PreSharedToken, exchange};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure> {
+    if let Some(token) = role.pre_shared_token() {
+        return Vec::from_iter(check_pre_shared(role, url, &token).await);
+    }
     let fix = format!(
         "run `xebec token create --role {}` on a master",
         role.service().role
@@ -28,6 +32,28 @@ pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure>
             "run `xebec status` on that master",
         )],
     }
+}
+
+async fn check_pre_shared(
+    role: &Role,
+    url: &str,
+    token: &PreSharedToken,
+) -> Option<PreflightFailure> {
+    let role = match role {
+        Role::Agent(_) => join_token::Role::Agent,
+        Role::Server(_) => join_token::Role::Server,
+        Role::Witness(_) => join_token::Role::Witness,
+    };
+    Some(match exchange(url, role, token).await.err()? {
+        ExchangeError::Unavailable(why) => PreflightFailure::warning(
+            format!("{url} cannot verify the token yet: {why}"),
+            "start that master; this machine will wait for it",
+        ),
+        error => PreflightFailure::fatal(
+            error.to_string(),
+            "give the --token that the first master was started with",
+        ),
+    })
 }
 
 async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {

@@ -101,7 +101,7 @@ fn two_servers_start_by_flags_and_variables() -> Result<()> {
     first.has(
         "log",
         &[
-            "K3S_TOKEN has no effect",
+            "the pre-shared token is weak",
             "--cluster-init has no effect",
             "--disable traefik has no effect",
         ],
@@ -228,8 +228,7 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
         ("data/server/cred/passwd", ""),
     ])?;
     #[rustfmt::skip]
-    let cases: [(&str, &[&str]); 10] = [
-        ("K3S_URL=https://127.0.0.1:1 K3S_TOKEN=s3cret k3s agent", &["K3S_TOKEN: ", "`xebec token create --role agent`"]),
+    let cases: [(&str, &[&str]); 9] = [
         ("k3s server --server https://127.0.0.1:1 --token K10ab::server:s3cret", &["`xebec token create --role server`"]),
         ("k3s server --datastore-endpoint='mysql://a:s3cret@tcp(127.0.0.1:1)/k3s'", &["--datastore-endpoint: ", "`xebec import`"]),
         ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE`"]),

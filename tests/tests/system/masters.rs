@@ -5,6 +5,7 @@ mod high_availability;
 mod import;
 mod join;
 mod kubeadm;
+mod pre_shared_token;
 mod quota;
 mod s3;
 mod settings;

@@ -53,7 +53,7 @@ impl Packages {
                 contains(&files, file)?;
             }
         }
-        let sbom: Value = serde_json::from_str(&self.shell("cat *.cdx.json")?)?;
+        let sbom: Value = serde_json::from_str(&self.shell("cat xebec-[0-9]*.cdx.json")?)?;
         let has = |name| {
             sbom["components"]
                 .as_array()

@@ -14,6 +14,8 @@ use crate::RequestInfo;
 const ISSUERS_LIMIT: usize = 64;
 /// A machine that joins reads the cluster's CA here, before it can safely send its token.
 const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+/// A machine proves here that it knows a pre-shared token.
+const TOKEN_EXCHANGE: &str = "/xebec/pre-shared-token/exchange";
 /// Load balancers have no credentials.
 const PROBES: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
@@ -126,7 +128,7 @@ impl AuthenticationConfiguration {
         let reads = |path: &str| info.is_read_only() && info.path == path;
         match &self.anonymous {
             None => true,
-            Some(_) if reads(CLUSTER_INFO) => true,
+            Some(_) if reads(CLUSTER_INFO) || info.path == TOKEN_EXCHANGE => true,
             Some(Anonymous { enabled: false, .. }) => PROBES.into_iter().any(reads),
             Some(Anonymous { conditions, .. }) => {
                 conditions.is_empty() || conditions.iter().any(|one| one.path == info.path)

@@ -97,7 +97,7 @@ fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result
     )?;
     contains(
         &refused(host, server, bootstrap)?,
-        "does not say which cluster to trust",
+        "use the whole line that `xebec token create` prints",
     )?;
     let listed = token(kubeconfig, &["list"])?;
     contains(&listed, "for the test")?;

@@ -1,0 +1,43 @@
+//! Tokens that the operator chooses before the cluster exists (docs/adr/0119).
+//!
+//! Such a token names no CA, and may be guessable. So it is never sent: a machine and a master prove to each other that they know it
+//! (`handshake`), the machine receives an ordinary join token (`client`, `api`), and joins with that. The store holds the tokens
+//! encrypted (`record`).
+
+mod api;
+mod client;
+mod handshake;
+pub(crate) mod record;
+mod spake2;
+
+use std::collections::BTreeSet;
+
+pub use api::{Api, Issuer};
+pub use client::{ExchangeError, exchange};
+pub use handshake::Scope;
+pub use record::adopt_flags;
+
+/// `PUT` and `DELETE` of `server` or `agent` below it change a token.
+pub const PATH: &str = "/xebec/pre-shared-token";
+/// Below [`PATH`], and open to anonymous requests.
+const EXCHANGE: &str = "exchange";
+/// Twenty random hexadecimal digits have about as many bits as a generated token.
+const STRONG_LENGTH: usize = 20;
+const STRONG_DISTINCT_CHARACTERS: usize = 8;
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct PreSharedToken(pub(crate) String);
+
+impl PreSharedToken {
+    /// A warning if the token is plainly weak. No test can show that one is strong.
+    pub fn weakness(&self) -> Option<&'static str> {
+        let distinct = self.0.chars().collect::<BTreeSet<_>>().len();
+        let is_weak =
+            self.0.chars().count() < STRONG_LENGTH || distinct < STRONG_DISTINCT_CHARACTERS;
+        is_weak
+            .then_some("the pre-shared token is weak, and whoever guesses it can join the cluster")
+    }
+}
+
+/// What to do about a weak token.
+pub const WEAKNESS_FIX: &str = "use the output of `openssl rand -hex 16`; `xebec token rotate` changes the token of a running cluster";

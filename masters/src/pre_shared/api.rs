@@ -1,0 +1,248 @@
+//! A master's side of the exchange, and the routes by which administrators change the tokens.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api_client::Client;
+use api_machinery::{Reason, Status};
+use api_server::{Extension, ExtensionRequest};
+use async_trait::async_trait;
+use http::Method;
+use jiff::{SignedDuration, Timestamp};
+use pki::Pki;
+use raft_store::Store;
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::handshake::{self, Challenge, Request, Scope, SessionId, SessionKey};
+use super::record::{KEY, Record};
+use super::spake2::{Message, Side};
+use super::{EXCHANGE, PATH, PreSharedToken};
+use crate::join_token::{BootstrapToken, JoinToken, NAMESPACE, Role};
+use crate::{json_key, server_token};
+
+/// Exchanges that have begun; a further one replaces the oldest.
+const MAX_SESSIONS: usize = 4096;
+const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Proofs that wait for their verification.
+const MAX_QUEUED: usize = 256;
+/// No proof is verified for so long after a wrong one.
+const DELAY_AFTER_FAILURE: Duration = Duration::from_millis(100);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Of the join token. After `xebec cluster rejoin`, a person may have to start the master.
+const TTL: SignedDuration = SignedDuration::from_hours(1);
+
+struct Session {
+    id: SessionId,
+    begun: Instant,
+    role: Role,
+    key: SessionKey,
+}
+
+struct Attempt {
+    session: Session,
+    proof: String,
+    response: oneshot::Sender<Result<Value, Status>>,
+}
+
+/// The handler of [`PATH`].
+pub struct Api {
+    store: Store,
+    /// `DATA_DIR/server`
+    server: PathBuf,
+    /// With the revision of their record: decryption is slow by design.
+    tokens: Mutex<(i64, BTreeMap<Scope, PreSharedToken>)>,
+    sessions: Mutex<VecDeque<Session>>,
+    attempts: mpsc::Sender<Attempt>,
+}
+
+/// Verifies proofs one at a time, and creates the join tokens.
+pub struct Issuer(Mutex<mpsc::Receiver<Attempt>>);
+
+#[async_trait]
+impl Extension for Api {
+    fn path(&self) -> &'static str {
+        PATH
+    }
+
+    async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
+        let scope = || {
+            serde_json::from_value::<Scope>(request.rest.into()).map_err(|_| Status::no_such_path())
+        };
+        match (request.method, request.rest) {
+            (&Method::POST, EXCHANGE) => {
+                match serde_json::from_slice(&request.body).map_err(bad_request)? {
+                    Request::Start {
+                        role,
+                        scope,
+                        message,
+                    } => self.start(role, scope, &message).await,
+                    Request::Finish { session, proof } => self.finish(session, proof).await,
+                }
+            }
+            (&Method::PUT, _) => {
+                let text = str::from_utf8(&request.body).map_err(bad_request)?;
+                self.change(scope()?, Some(text.parse().map_err(bad_request)?))
+                    .await
+            }
+            (&Method::DELETE, _) => self.change(scope()?, None).await,
+            _ => Err(Status::method_not_allowed()),
+        }
+    }
+}
+
+impl Api {
+    /// No exchange finishes before the issuer runs.
+    pub fn new(store: Store, server: PathBuf) -> (Self, Issuer) {
+        let (attempts, queue) = mpsc::channel(MAX_QUEUED);
+        let api = Self {
+            store,
+            server,
+            tokens: Mutex::default(),
+            sessions: Mutex::default(),
+            attempts,
+        };
+        (api, Issuer(Mutex::new(queue)))
+    }
+
+    async fn token(&self, scope: Scope) -> anyhow::Result<Option<PreSharedToken>> {
+        let (revision, record) = Record::read(&self.store).await?;
+        let mut known = self.tokens.lock().await;
+        if known.0 < revision {
+            let own = server_token::read_or_create(&self.server)?;
+            let tokens = [Scope::Server, Scope::Agent]
+                .map(|scope| Some((scope, record.token(scope, &own)?)));
+            *known = (revision, tokens.into_iter().flatten().collect());
+        }
+        Ok(known.1.get(&scope).cloned())
+    }
+
+    async fn start(&self, role: Role, scope: Scope, theirs: &Message) -> Result<Value, Status> {
+        if !Scope::admitting(role).contains(&scope) {
+            return Err(bad_request("the agent token joins only agents"));
+        }
+        let token = self.token(scope).await.map_err(unavailable)?;
+        let token = token.ok_or_else(|| {
+            Status::new(
+                410,
+                Reason::Gone,
+                "the cluster has no such pre-shared token",
+            )
+        })?;
+        let (own, message) = handshake::start(Side::Server, role, &token);
+        let key = SessionKey::agree(own, theirs)
+            .ok_or_else(|| bad_request("the message is not one of SPAKE2"))?;
+        let (id, begun) = (rand::random(), Instant::now());
+        let mut sessions = self.sessions.lock().await;
+        sessions.truncate(MAX_SESSIONS - 1);
+        sessions.push_front(Session {
+            id,
+            begun,
+            role,
+            key,
+        });
+        Ok(json!(Challenge {
+            session: id,
+            message
+        }))
+    }
+
+    async fn finish(&self, id: SessionId, proof: String) -> Result<Value, Status> {
+        let session = {
+            let mut sessions = self.sessions.lock().await;
+            let place = sessions.iter().position(|session| session.id == id);
+            place.and_then(|place| sessions.remove(place))
+        };
+        let session = session.filter(|session| session.begun.elapsed() < SESSION_TIMEOUT);
+        let session = session
+            .ok_or_else(|| unavailable("the exchange has expired, or began at another master"))?;
+        let (response, outcome) = oneshot::channel();
+        let queued = self.attempts.try_send(Attempt {
+            session,
+            proof,
+            response,
+        });
+        queued.map_err(|_| Status::too_many_requests("too many machines are joining", 1))?;
+        outcome
+            .await
+            .map_err(|_| unavailable("this master is stopping"))?
+    }
+
+    async fn change(&self, scope: Scope, token: Option<PreSharedToken>) -> Result<Value, Status> {
+        let own = server_token::read_or_create(&self.server).map_err(Status::internal_error)?;
+        let (revision, mut record) = Record::read(&self.store).await.map_err(unavailable)?;
+        record
+            .set(scope, token.as_ref(), &own)
+            .map_err(Status::internal_error)?;
+        match json_key::put(&self.store, KEY, revision, &record)
+            .await
+            .map_err(unavailable)?
+        {
+            true => Ok(json!({})),
+            false => Err(Status::new(
+                409,
+                Reason::Conflict,
+                "the tokens were changed at the same time; try again",
+            )),
+        }
+    }
+}
+
+impl Issuer {
+    /// `admin` creates the Secrets of the join tokens.
+    pub async fn run(&self, admin: &Client, pki: &Pki) {
+        let (mut queue, mut next_warning, mut failures) =
+            (self.0.lock().await, Instant::now(), 0_u64);
+        while let Some(Attempt {
+            session,
+            proof,
+            response,
+        }) = queue.recv().await
+        {
+            // A machine that no longer waits for the response tries again.
+            if session.key.verifies(&proof) {
+                let _ = response.send(issue(&session, admin, pki).await.map_err(unavailable));
+                continue;
+            }
+            let _ = response.send(Err(Status::new(
+                409,
+                Reason::Conflict,
+                "the token is wrong",
+            )));
+            failures += 1;
+            if Instant::now() >= next_warning {
+                tracing::warn!(
+                    failures,
+                    "a machine tried to join with a wrong pre-shared token"
+                );
+                next_warning = Instant::now() + WARNING_INTERVAL;
+            }
+            sleep(DELAY_AFTER_FAILURE).await;
+        }
+    }
+}
+
+async fn issue(session: &Session, admin: &Client, pki: &Pki) -> anyhow::Result<Value> {
+    let token = JoinToken {
+        ca_hash: node::pem_key_hash(pki.ca_pem().as_bytes())?,
+        bootstrap: BootstrapToken::random(),
+    };
+    let expires = Timestamp::from_second(Timestamp::now().as_second())? + TTL;
+    let secret = token.bootstrap.to_secret(
+        session.role,
+        Some(expires),
+        "exchanged for a pre-shared token",
+    );
+    admin.create(Some(NAMESPACE), &secret).await?;
+    Ok(json!(session.key.grant(&token)?))
+}
+
+fn bad_request(why: impl ToString) -> Status {
+    Status::bad_request(why.to_string())
+}
+
+fn unavailable(why: impl ToString) -> Status {
+    Status::service_unavailable(why.to_string())
+}

@@ -1,0 +1,135 @@
+//! A joining machine's side of the exchange.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use http::header::CONTENT_TYPE;
+use kube::{Client, Config};
+use node::{EnrollError, EnrollToken, TokenExchange};
+use serde::de::DeserializeOwned;
+
+use super::handshake::{self, Challenge, Grant, Request, Scope, SessionKey};
+use super::spake2::Side;
+use super::{EXCHANGE, PATH, PreSharedToken};
+use crate::join_token::{JoinToken, Role};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than a master's full queue of wrong proofs takes.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ExchangeError {
+    /// The only error after which another attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0:?} is not of the form https://HOST:6443")]
+    Url(String),
+    #[error(
+        "--token: the cluster has no pre-shared token; use the whole line that `xebec token create` prints, or set one with `xebec token rotate`"
+    )]
+    NotSet,
+    #[error(
+        "--token: this is not the cluster's pre-shared token for this role; nothing secret was sent"
+    )]
+    Wrong,
+    #[error("the server did not prove that it knows the pre-shared token; nothing secret was sent")]
+    Unproven,
+}
+
+/// Gets a join token from the master at `url`.
+pub async fn exchange(
+    url: &str,
+    role: Role,
+    token: &PreSharedToken,
+) -> Result<JoinToken, ExchangeError> {
+    let uri = url.parse().ok().filter(|_| url.starts_with("https://"));
+    let mut config = Config::new(uri.ok_or_else(|| ExchangeError::Url(url.to_owned()))?);
+    // Trust comes from the exchange, whose result names the CA.
+    config.accept_invalid_certs = true;
+    config.root_cert = Some(Vec::new());
+    config.connect_timeout = Some(CONNECT_TIMEOUT);
+    let client = Client::try_from(config).map_err(classified)?;
+    let mut failure = ExchangeError::NotSet;
+    for scope in Scope::admitting(role) {
+        match attempt(&client, role, *scope, token).await {
+            Err(ExchangeError::NotSet) => {}
+            Err(ExchangeError::Wrong) => failure = ExchangeError::Wrong,
+            outcome => return outcome,
+        }
+    }
+    Err(failure)
+}
+
+async fn attempt(
+    client: &Client,
+    role: Role,
+    scope: Scope,
+    token: &PreSharedToken,
+) -> Result<JoinToken, ExchangeError> {
+    let (own, message) = handshake::start(Side::Client, role, token);
+    let Challenge { session, message } = post(
+        client,
+        &Request::Start {
+            role,
+            scope,
+            message,
+        },
+    )
+    .await?;
+    let key = SessionKey::agree(own, &message).ok_or(ExchangeError::Unproven)?;
+    let grant: Grant = post(
+        client,
+        &Request::Finish {
+            session,
+            proof: key.proof(),
+        },
+    )
+    .await?;
+    key.open(&grant).ok_or(ExchangeError::Unproven)
+}
+
+async fn post<T: DeserializeOwned>(client: &Client, request: &Request) -> Result<T, ExchangeError> {
+    let request = http::Request::post(format!("{PATH}/{EXCHANGE}"))
+        .header(CONTENT_TYPE, "application/json")
+        .body(serde_json::to_vec(request).expect("the request is JSON"))
+        .expect("the path and the header are valid");
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, client.request(request)).await;
+    response
+        .map_err(|_| ExchangeError::Unavailable("timed out".to_owned()))?
+        .map_err(classified)
+}
+
+fn classified(error: kube::Error) -> ExchangeError {
+    let kube::Error::Api(status) = error else {
+        return ExchangeError::Unavailable(health::describe(&error));
+    };
+    match status.code {
+        409 => ExchangeError::Wrong,
+        410 => ExchangeError::NotSet,
+        401 | 403 | 404 => ExchangeError::Unavailable(
+            "the master accepts no pre-shared token: it is still starting, or its version is older than 0.4".to_owned(),
+        ),
+        _ => ExchangeError::Unavailable(status.message.clone()),
+    }
+}
+
+impl std::fmt::Debug for PreSharedToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PreSharedToken(..)")
+    }
+}
+
+impl TokenExchange for PreSharedToken {
+    fn exchange<'a>(&'a self, server: &'a str) -> BoxFuture<'a, Result<EnrollToken, EnrollError>> {
+        Box::pin(async move {
+            match exchange(server, Role::Agent, self).await {
+                Ok(token) => Ok(token.into()),
+                Err(ExchangeError::Unavailable(message)) => Err(EnrollError::Unreachable {
+                    server: server.to_owned(),
+                    message,
+                }),
+                Err(error) => Err(EnrollError::Exchange(error.into())),
+            }
+        })
+    }
+}

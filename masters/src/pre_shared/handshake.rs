@@ -1,0 +1,132 @@
+//! The messages of the exchange, and SPAKE2 with key confirmation. It does no I/O.
+//!
+//! The machine proves its key first, so that a master sees and can delay every wrong guess. The master's proof is the authenticated
+//! encryption of the join token.
+
+use aws_lc_rs::{constant_time, hmac};
+use serde::{Deserialize, Serialize};
+
+use super::PreSharedToken;
+use super::spake2::{Message, Side, Spake2};
+use crate::encryption;
+use crate::join_token::{JoinToken, Role};
+
+pub type SessionId = [u8; 16];
+
+/// Which of a cluster's two pre-shared tokens is meant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Scope {
+    /// It joins in every role, and decrypts snapshots.
+    Server,
+    /// It joins only agents.
+    Agent,
+}
+
+impl Scope {
+    /// The tokens with which a machine may join in this role.
+    pub fn admitting(role: Role) -> &'static [Self] {
+        match role {
+            Role::Agent => &[Self::Agent, Self::Server],
+            Role::Server | Role::Witness => &[Self::Server],
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Request {
+    /// The response is a [`Challenge`].
+    Start {
+        role: Role,
+        scope: Scope,
+        message: Message,
+    },
+    /// The response is a [`Grant`].
+    Finish { session: SessionId, proof: String },
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Challenge {
+    pub session: SessionId,
+    pub message: Message,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Grant {
+    encrypted: String,
+}
+
+/// The role is part of the key, so nobody on the way can change it.
+pub fn start(side: Side, role: Role, token: &PreSharedToken) -> (Spake2, Message) {
+    Spake2::start(
+        side,
+        &format!("xebec joining {}", role.name()),
+        "xebec cluster",
+        &token.0,
+    )
+}
+
+pub struct SessionKey([u8; 64]);
+
+impl SessionKey {
+    pub fn agree(own: Spake2, theirs: &Message) -> Option<Self> {
+        own.finish(theirs).map(Self)
+    }
+
+    fn derive(&self, purpose: &str) -> String {
+        hex::encode(hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, &self.0),
+            purpose.as_bytes(),
+        ))
+    }
+
+    pub fn proof(&self) -> String {
+        self.derive("proof")
+    }
+
+    pub fn verifies(&self, proof: &str) -> bool {
+        constant_time::verify_slices_are_equal(self.proof().as_bytes(), proof.as_bytes()).is_ok()
+    }
+
+    pub fn grant(&self, token: &JoinToken) -> anyhow::Result<Grant> {
+        let encrypted = encryption::encrypt_text(&self.derive("grant"), &token.to_string())?;
+        Ok(Grant { encrypted })
+    }
+
+    /// None if the other side has another key.
+    pub fn open(&self, grant: &Grant) -> Option<JoinToken> {
+        encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?
+            .parse()
+            .ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::join_token::BootstrapToken;
+
+    #[test]
+    fn both_proofs_need_the_same_token_and_role() {
+        let granted = JoinToken {
+            ca_hash: [7; 32],
+            bootstrap: BootstrapToken::random(),
+        };
+        for (role, token, is_right) in [
+            (Role::Agent, "right", true),
+            (Role::Agent, "wrong", false),
+            (Role::Server, "right", false),
+        ] {
+            let (client, first) = start(Side::Client, Role::Agent, &PreSharedToken("right".into()));
+            let (server, second) = start(Side::Server, role, &PreSharedToken(token.into()));
+            let client = SessionKey::agree(client, &second).unwrap();
+            let server = SessionKey::agree(server, &first).unwrap();
+            assert_eq!(server.verifies(&client.proof()), is_right);
+            assert!(!server.verifies(""));
+            assert!(
+                client.open(&server.grant(&granted).unwrap()) == is_right.then(|| granted.clone())
+            );
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The pre-shared tokens in the store. They have a key of their own, because versions before 0.4 reject unknown files in the bundle.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use raft_store::{StoppedMember, Store};
+use serde::{Deserialize, Serialize};
+
+use super::handshake::Scope;
+use super::{PreSharedToken, WEAKNESS_FIX};
+use crate::encryption::{decrypt_text, encrypt_text};
+use crate::join_token::{JoinToken, Token};
+use crate::{Options, json_key, server_token};
+
+pub const KEY: Bytes = Bytes::from_static(b"/xebec/pre-shared-tokens");
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Record {
+    /// Each is encrypted with the server token. None was disabled, and a leftover flag must not bring it back.
+    tokens: BTreeMap<Scope, Option<String>>,
+    /// Encrypted with the token of [`Scope::Server`].
+    server_token: Option<String>,
+}
+
+impl Record {
+    /// With the revision of its last change.
+    pub(super) async fn read(store: &Store) -> Result<(i64, Self)> {
+        Ok(json_key::get(store, KEY).await?.unwrap_or_default())
+    }
+
+    pub(super) fn token(&self, scope: Scope, own: &JoinToken) -> Option<PreSharedToken> {
+        decrypt_text(&own.bootstrap.secret, self.tokens.get(&scope)?.as_ref()?).map(PreSharedToken)
+    }
+
+    pub(super) fn set(
+        &mut self,
+        scope: Scope,
+        token: Option<&PreSharedToken>,
+        own: &JoinToken,
+    ) -> Result<()> {
+        let encrypted = token.map(|token| encrypt_text(&own.bootstrap.secret, &token.0));
+        self.tokens.insert(scope, encrypted.transpose()?);
+        if scope == Scope::Server {
+            self.server_token = token
+                .map(|token| encrypt_text(&token.0, &own.to_string()))
+                .transpose()?;
+        }
+        Ok(())
+    }
+}
+
+/// Stores the tokens of this master's flags if the cluster never had any, and warns about those that have no effect.
+pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Result<()> {
+    for (scope, flag, token) in options.pre_shared_tokens()? {
+        let own = server_token::read_or_create(server)?;
+        let (revision, mut record) = Record::read(store).await?;
+        if !record.tokens.contains_key(&scope) {
+            record.set(scope, Some(&token), &own)?;
+            // Masters that start together have the same flags, and only one of them wins.
+            json_key::put(store, KEY, revision, &record).await?;
+            record = Record::read(store).await?.1;
+            ensure!(
+                record.tokens.contains_key(&scope),
+                "{flag}: another master changed the tokens at the same time; start again"
+            );
+        }
+        if record.token(scope, &own).as_ref() != Some(&token) {
+            tracing::warn!(
+                "{flag} has no effect: the cluster's pre-shared token is another one, or disabled; `xebec token rotate` changes it"
+            );
+        } else if let Some(weakness) = token.weakness() {
+            tracing::warn!(fix = WEAKNESS_FIX, "{flag}: {weakness}");
+        }
+    }
+    Ok(())
+}
+
+/// The token that decrypts the cluster's keys in this store: the given one, or the one that it decrypts.
+pub fn server_token_of(member: &StoppedMember, given: &Token) -> Result<JoinToken> {
+    let token = match given {
+        Token::Generated(token) => return Ok(token.clone()),
+        Token::PreShared(token) => token,
+    };
+    let fix = "the server token, which was in DATA_DIR/server/token";
+    let record = member
+        .get(&KEY)?
+        .map(|json| serde_json::from_slice::<Record>(&json));
+    let encrypted = record.transpose()?.and_then(|record| record.server_token);
+    let encrypted = encrypted.with_context(|| {
+        format!("the snapshot's cluster had no pre-shared token: --token must be {fix}")
+    })?;
+    let plain = decrypt_text(&token.0, &encrypted).with_context(|| {
+        format!("cannot decrypt the cluster keys: --token must be the pre-shared token at the time of the snapshot, or {fix}")
+    })?;
+    Ok(plain.parse()?)
+}
