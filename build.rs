@@ -1,4 +1,5 @@
-//! Has the linker keep one copy of identical functions, if it can: lld and mold can, GNU ld cannot.
+//! Has the linker keep one copy of identical functions, if it can: lld and mold can, GNU ld cannot. With glibc, it also
+//! sends calls of `getaddrinfo` to `src/nss/glibc.rs`.
 
 use std::env;
 use std::process::Command;
@@ -7,6 +8,9 @@ const FOLD: &str = "-Wl,--icf=all";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    if env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|libc| libc == "gnu") {
+        println!("cargo::rustc-link-arg=-Wl,--wrap=getaddrinfo");
+    }
     if links_with(FOLD) == Some(true) {
         println!("cargo::rustc-link-arg-bins={FOLD}");
     }

@@ -10,6 +10,7 @@ mod errors;
 mod health_socket;
 mod logging;
 mod machine;
+mod nss;
 mod panics;
 mod pem_file;
 mod poll;
@@ -22,6 +23,7 @@ use std::process::ExitCode;
 use ::masters::{self, backups, data_dir, join_token, version};
 
 fn main() -> ExitCode {
+    nss::init();
     panics::reported(run)
 }
 
