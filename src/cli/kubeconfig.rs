@@ -4,15 +4,14 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use nix::unistd::Group;
 use pki::KubeconfigFile;
 
-/// Where the copy goes if only its mode or group is given.
+/// Where the copy goes if only its mode, group or server is given.
 pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 
 #[derive(Args, Debug, Clone)]
 pub struct KubeconfigArgs {
-    /// Also write the admin kubeconfig here [default with a mode or group: /etc/xebec/admin.kubeconfig].
+    /// Also write the admin kubeconfig here [default with a mode, group or server: /etc/xebec/admin.kubeconfig].
     #[arg(long, value_name = "FILE")]
     write_kubeconfig: Option<PathBuf>,
     /// Mode of a copy of the admin kubeconfig, in octal. Whoever can read it controls the cluster [default: 600].
@@ -22,6 +21,10 @@ pub struct KubeconfigArgs {
     /// Group of that file, by name or number.
     #[arg(long, value_name = "GROUP", value_parser = group)]
     write_kubeconfig_group: Option<u32>,
+    /// URL of the API in that file, such as a published port or a load balancer. Its host must be in the API's certificate
+    /// [default: --api-vip, or the advertise address].
+    #[arg(long, value_name = "URL", env = "XEBEC_KUBECONFIG_SERVER", value_parser = server)]
+    write_kubeconfig_server: Option<String>,
 }
 
 impl KubeconfigArgs {
@@ -31,11 +34,18 @@ impl KubeconfigArgs {
             .as_deref()
             .and_then(|text| mode(text).ok());
         let group = self.write_kubeconfig_group;
+        let server = self.write_kubeconfig_server.clone();
+        let is_wanted = mode.is_some() || group.is_some() || server.is_some();
         let path = self
             .write_kubeconfig
             .clone()
-            .or(mode.or(group).map(|_| SHARED.into()))?;
-        Some(KubeconfigFile { path, mode, group })
+            .or(is_wanted.then(|| SHARED.into()))?;
+        Some(KubeconfigFile {
+            path,
+            mode,
+            group,
+            server,
+        })
     }
 }
 
@@ -48,9 +58,15 @@ fn mode(text: &str) -> Result<u32> {
 fn group(text: &str) -> Result<u32> {
     match text.parse() {
         Ok(id) => Ok(id),
-        Err(_) => Ok(Group::from_name(text)?
-            .context("this machine has no such group")?
-            .gid
-            .as_raw()),
+        Err(_) => crate::nss::group_id(text).context("this machine has no such group"),
     }
+}
+
+fn server(text: &str) -> Result<String> {
+    let is_url = text
+        .parse::<http::Uri>()
+        .is_ok_and(|url| url.scheme_str() == Some("https"));
+    is_url
+        .then(|| text.to_owned())
+        .context("expected https://HOST:PORT")
 }

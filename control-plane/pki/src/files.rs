@@ -51,6 +51,8 @@ pub struct KubeconfigFile {
     pub path: PathBuf,
     pub mode: Option<u32>,
     pub group: Option<u32>,
+    /// Replaces the URL of the API.
+    pub server: Option<String>,
 }
 
 impl KubeconfigFile {

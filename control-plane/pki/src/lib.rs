@@ -426,6 +426,7 @@ impl Pki {
                 path: path.to_owned(),
                 mode: None,
                 group: None,
+                server: None,
             },
             url,
         )
@@ -450,7 +451,7 @@ impl Pki {
     ) -> Result<(), PkiError> {
         file.write(&kubeconfig(
             "xebec",
-            url,
+            file.server.as_deref().unwrap_or(url),
             &self.ca_pem(),
             "kubernetes-admin",
             admin,
