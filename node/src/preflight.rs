@@ -40,10 +40,12 @@ impl PreflightFailure {
 /// The programs that are not installed, for an agent that runs its own containerd or not, and uses iptables or not.
 pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure> {
     let is_missing = |program| find_program(program).is_none();
-    let install = if is_missing("apt-get") {
-        "dnf install"
-    } else {
-        "apt-get install"
+    let install = |packages: &str| match ["apt-get", "dnf"]
+        .into_iter()
+        .find(|program| find_program(program).is_some())
+    {
+        Some(program) => format!("{program} install {packages}"),
+        None => format!("install {packages}, or unpack Xebec's node archive into /opt"),
     };
     let needed = [
         (
@@ -65,15 +67,12 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
     let mut found = Vec::new();
     if !missing.is_empty() {
         let what = format!("not installed: {}", missing.join(", "));
-        found.push(PreflightFailure::fatal(
-            what,
-            format!("{install} {}", missing.join(" ")),
-        ));
+        found.push(PreflightFailure::fatal(what, install(&missing.join(" "))));
     }
     if is_missing("mkfs.ext4") {
         found.push(PreflightFailure::warning(
             "local volumes need mkfs.ext4",
-            format!("{install} e2fsprogs"),
+            install("e2fsprogs"),
         ));
     }
     found

@@ -12,20 +12,31 @@ const PROGRAM_DIRS: [&str; 6] = [
     "/bin",
 ];
 
+/// The programs of Xebec's node archive. They come before the host's, whose `mount` and `losetup` may be those of busybox.
+const ARCHIVE_DIR: &str = "/opt/xebec/libexec";
+/// Those that come after the host's. An older `nft` of the host may fail to read what a newer one has written.
+const ARCHIVE_FALLBACK_DIR: &str = "/opt/xebec/libexec/fallback";
+
+fn directories() -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut all = vec![ARCHIVE_DIR.into()];
+    all.extend(std::env::split_paths(&path).filter(|dir| !dir.as_os_str().is_empty()));
+    all.extend(PROGRAM_DIRS.map(PathBuf::from));
+    all.push(ARCHIVE_FALLBACK_DIR.into());
+    all
+}
+
 /// The path of an installed program.
 pub fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain(PROGRAM_DIRS.iter().map(PathBuf::from))
+    directories()
+        .into_iter()
         .map(|dir| dir.join(name))
         .find(|file| file.is_file())
 }
 
 /// The `PATH` that containerd gets: its shim and runc are in sbin directories, which a user's `PATH` may lack.
 pub fn program_path() -> std::ffi::OsString {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).filter(|dir| !dir.as_os_str().is_empty());
-    std::env::join_paths(dirs.chain(PROGRAM_DIRS.iter().map(PathBuf::from))).unwrap_or(path)
+    std::env::join_paths(directories()).expect("no part of a PATH contains a colon")
 }
 
 /// Cuts a text to a number of bytes, between two characters.

@@ -25,8 +25,13 @@ pub(super) const SOCKET: &str = "containerd.sock";
 const SOCKET_PATH_LIMIT: usize = 107;
 /// CAP_SYS_RESOURCE as a bit number (`capabilities(7)`): needed to lower an `oom_score_adj`.
 const CAP_SYS_RESOURCE: u32 = 24;
-/// Where the reference CNI plugins are looked for: Debian's path first, then upstream's.
-const CNI_BIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+/// Where the reference CNI plugins are looked for: in Xebec's node archive, at Debian's path, then at upstream's.
+const CNI_BIN_DIRS: [&str; 4] = [
+    "/opt/xebec/libexec/cni",
+    "/usr/lib/cni",
+    "/opt/cni/bin",
+    "/usr/libexec/cni",
+];
 /// Where other CNI providers put their configuration.
 pub const PROVIDER_CONF_DIR: &str = "/etc/cni/net.d";
 /// Where they put their plugins.
