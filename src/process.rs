@@ -74,8 +74,13 @@ pub fn notify_status(status: &str) {
     notify(&[sd_notify::NotifyState::Status(status)]);
 }
 
-/// Notifies systemd (if it started us) that the service is up.
+/// Notifies the init system that the service is up: systemd by its socket, others by the file that `XEBEC_READY_FILE` names.
 pub fn notify_ready() {
+    if let Some(file) = std::env::var_os("XEBEC_READY_FILE")
+        && let Err(error) = std::fs::write(file, std::process::id().to_string())
+    {
+        tracing::warn!(%error, "failed to write XEBEC_READY_FILE");
+    }
     notify(&[sd_notify::NotifyState::Ready]);
 }
 
@@ -89,7 +94,7 @@ pub async fn stop_pods_at_shutdown(shutdown: &node::Shutdown) {
     let Some(timeout) = shutdown.timeout() else {
         return;
     };
-    if system_is_stopping().await {
+    if crate::service::openrc_is_shutting_down() || system_is_stopping().await {
         let microseconds = timeout.saturating_add(STOP_TIMEOUT).as_micros();
         let microseconds = u32::try_from(microseconds).unwrap_or(u32::MAX);
         notify(&[sd_notify::NotifyState::ExtendTimeoutUsec(microseconds)]);

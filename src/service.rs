@@ -1,17 +1,60 @@
-//! The systemd services of a master, a node and a witness: their files, and what systemd says of them.
+//! The services of a master, a node and a witness: their files, and the init system that runs them.
 
+mod openrc;
+mod systemd;
+
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::machine::output;
 use crate::{cli, config_file};
+
+pub use openrc::is_shutting_down as openrc_is_shutting_down;
+pub use systemd::runs as systemd_runs;
 
 pub const CONFIG_DIR: &str = "/etc/xebec";
 /// Where a package has the binary.
 pub const PACKAGED: &str = "/usr/bin/xebec";
 /// Where it is without a package.
 pub const LOCAL: &str = "/usr/local/bin/xebec";
+/// Where it is if `/usr` is read-only.
+pub const OPT: &str = "/opt/bin/xebec";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Stopped,
+    Starting,
+    Ready,
+    /// The process has ended by itself.
+    Exited,
+}
+
+/// What commands need of an init system, for one service.
+pub trait InitSystem: Send + Sync {
+    /// Whether the machine was booted with it.
+    fn is_booted(&self) -> bool;
+    /// Writes the service's definition, and returns whether it has changed. The service must wait for the disks of both directories.
+    fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>)
+    -> Result<bool>;
+    fn enable(&self) -> Result<()>;
+    /// Stops and disables the service, and removes its definition.
+    fn uninstall(&self) -> Result<()>;
+    /// Does not wait until the service is ready.
+    fn restart(&self) -> Result<()>;
+    fn stop(&self) -> Result<()>;
+    /// With an id that changes at each start.
+    fn state(&self) -> Result<(String, State)>;
+    fn pid(&self) -> Option<u32>;
+    /// The command that prints the end of the log.
+    fn log_command(&self, lines: usize) -> String;
+    /// Where an operator finds the log.
+    fn log_hint(&self) -> String;
+    /// What an operator types for an action such as `stop`.
+    fn command(&self, action: &str) -> String;
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Service {
@@ -65,13 +108,6 @@ impl Service {
         self.config_file().with_extension("data-dir")
     }
 
-    /// The drop-in that orders the service after the mounts of its data directory.
-    pub fn mounts_file(self) -> PathBuf {
-        self.unit_file()
-            .with_extension("service.d")
-            .join("data-dir.conf")
-    }
-
     /// The data directory of its configuration.
     pub fn data_dir(self) -> Result<PathBuf> {
         let settings = config_file::Configuration::WithDropIns(&self.config_file())
@@ -90,64 +126,37 @@ impl Service {
         }
     }
 
-    pub fn unit_file(self) -> PathBuf {
-        format!("/etc/systemd/system/{}.service", self.name()).into()
-    }
-
     pub fn has_packaged_unit(self) -> bool {
         Path::new(&format!("/lib/systemd/system/{}.service", self.name())).exists()
     }
 
-    /// `systemctl ARGUMENTS NAME`
-    pub fn control(self, arguments: &[&str]) -> Result<String> {
-        output("systemctl", &[arguments, &[&self.name()]].concat())
-    }
-
-    pub fn property(self, name: &str) -> Result<String> {
-        self.control(&["show", "--value", "--property", name])
-    }
-
-    /// Several properties by one call, in the order of `names`.
-    pub fn properties<const N: usize>(self, names: [&str; N]) -> Result<[String; N]> {
-        let shown = self.control(&["show", "--property", &names.join(",")])?;
-        Ok(names.map(|name| {
-            let mut lines = shown.lines().filter_map(|line| line.split_once('='));
-            let found = lines.find(|(key, _)| *key == name);
-            found.map_or("", |(_, value)| value).to_owned()
-        }))
-    }
-
-    /// Its process, while it has one.
-    pub fn pid(self) -> Option<u32> {
-        self.property("MainPID")
-            .ok()?
-            .parse()
-            .ok()
-            .filter(|pid| *pid != 0)
+    /// The service under this machine's init system. In an image that is being built, that is the one that is installed.
+    pub fn init(self) -> Box<dyn InitSystem> {
+        let has = |program| node::find_program(program).is_some();
+        match !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
+            true => Box::new(openrc::OpenRc(self)),
+            false => Box::new(systemd::Systemd(self)),
+        }
     }
 
     /// The end of what it has logged.
     pub fn log(self) -> String {
-        // By its name: the unit's log is full of systemd's messages about containers that keep running.
-        let arguments = [
-            "--identifier=xebec",
-            "--lines=8",
-            "--output=cat",
-            "--no-pager",
-        ];
-        output("journalctl", &arguments).unwrap_or_default()
+        output("sh", &["-c", &self.init().log_command(8)]).unwrap_or_default()
     }
 }
 
-/// Whether the machine was booted with systemd.
-pub fn systemd_runs() -> bool {
-    Path::new("/run/systemd/system").is_dir()
+/// Whether a file, which need not exist, is on a read-only file system.
+pub fn is_read_only(file: &Path) -> bool {
+    let mounted = file.ancestors().find_map(|path| statvfs(path).ok());
+    mounted.is_some_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// Lets systemd read the units again.
-pub fn reload() -> Result<()> {
-    if systemd_runs() {
-        output("systemctl", &["daemon-reload"])?;
+/// Writes a file if it differs; whether it did.
+pub fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
+    if fs::read(file).is_ok_and(|there| there == content) {
+        return Ok(false);
     }
-    Ok(())
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    atomic_file::write(file, content, mode)?;
+    Ok(true)
 }

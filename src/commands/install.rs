@@ -2,7 +2,6 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -12,17 +11,17 @@ use anyhow::{Context, Result, bail, ensure};
 use super::{check, status};
 use crate::cli::install::{InstallArgs, Role};
 use crate::cli::{ClusterArgs, ServerArgs};
-use crate::data_disk::{DataDisk, Missing, VOLUMES};
+use crate::data_disk::{DataDisk, Missing};
 use crate::join_token::Token;
-use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
+use crate::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service, State, install_file};
 use crate::{config_file, data_dir, machine, poll};
 
 /// Image archives that packages bring.
-const IMAGES: &str = "/usr/share/xebec/images";
+const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
 const TOKEN: &str = "XEBEC_TOKEN=";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// Each poll is a process, and work for PID 1.
-const SYSTEMD_POLL: Duration = Duration::from_secs(1);
+const STATE_POLL: Duration = Duration::from_secs(1);
 
 pub async fn run(args: InstallArgs) -> Result<()> {
     let (role, service) = (&args.role, args.role.service());
@@ -35,19 +34,17 @@ pub async fn run(args: InstallArgs) -> Result<()> {
             .context("nothing was installed (use --skip-checks to continue anyway)")?;
     }
     let program = install_binary(service)?;
-    let mut changed = !service.pid().is_some_and(|pid| {
+    let mut changed = !service.init().pid().is_some_and(|pid| {
         // The kernel adds "(deleted)" once the file was replaced.
-        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|runs| runs == Path::new(program))
+        fs::read_link(format!("/proc/{pid}/exe"))
+            .is_ok_and(|runs| fs::canonicalize(program).is_ok_and(|file| file == runs))
     });
-    changed |= install_unit(service, program)?;
     let local_storage = role
         .node()
         .and_then(|n| n.kubelet.local_storage_path.as_deref());
-    install_file(
-        &service.mounts_file(),
-        mounts(role.data_dir(), local_storage)?.as_bytes(),
-        0o644,
-    )?;
+    changed |= service
+        .init()
+        .install(program, role.data_dir(), local_storage)?;
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         changed = true;
@@ -62,8 +59,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     if role.node().is_some() {
         provide_images(role.data_dir())?;
     }
-    service::reload()?;
-    service.control(&["enable"])?;
+    service.init().enable()?;
     println!(
         "{} is installed; its configuration is {}.",
         service.name(),
@@ -72,14 +68,38 @@ pub async fn run(args: InstallArgs) -> Result<()> {
     if args.no_start {
         return Ok(());
     }
-    let worked = service.property("ActiveState")? == "active";
+    activate(&args, changed).await
+}
+
+/// Starts the service, or restarts it if its files have changed.
+async fn activate(args: &InstallArgs, changed: bool) -> Result<()> {
+    let (role, service) = (&args.role, args.role.service());
+    let worked = service.init().state()?.1 == State::Ready;
+    if role.pre_shared_token().is_some() {
+        if worked && !changed {
+            println!(
+                "The service is already running, so --token has no effect; `xebec token rotate` changes the cluster's token."
+            );
+        }
+        // A tool that sets up one machine after the other may come to the master later.
+        if let Some(url) = role.master().filter(|_| !role.has_begun())
+            && !check::master_responds(url).await
+        {
+            service.init().restart()?;
+            println!(
+                "This machine joins as soon as {url} responds; `xebec status` shows whether it has. The token stays in {}.",
+                service.environment_file().display()
+            );
+            return Ok(());
+        }
+    }
     if (changed || !worked)
         && let Err(error) = start(service).await
     {
         if worked && args.settings.is_some() {
             fs::rename(service.previous_config_file(), service.config_file())?;
             set_token(service, None)?;
-            service.control(&["restart", "--no-block"])?;
+            service.init().restart()?;
             bail!("{error}\nThe previous configuration was restored.");
         }
         return Err(error);
@@ -107,8 +127,8 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
     let (role, service) = (&args.role, args.role.service());
     ensure!(machine::is_root(), "installing needs root: use sudo");
     ensure!(
-        args.no_start || service::systemd_runs(),
-        "this machine does not run systemd: let its service manager run `xebec {}` with the same flags",
+        args.no_start || service.init().is_booted(),
+        "this machine runs neither systemd nor OpenRC: let its service manager run `xebec {}` with the same flags",
         service.role
     );
     if let Some(other) = Service::configured().find(|other| *other != service) {
@@ -131,35 +151,6 @@ fn refuse_what_cannot_be(args: &InstallArgs) -> Result<()> {
     data_dir::check(role.data_dir())
 }
 
-/// A drop-in that makes the service wait for the disks of its data. systemd does not follow links there.
-fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
-    let data_dir = std::path::absolute(data_dir)?;
-    let parts = ["server/store", VOLUMES].map(|part| data_dir.join(part));
-    let resolved = parts
-        .iter()
-        .chain([&data_dir])
-        .filter_map(|path| path.canonicalize().ok());
-    let mut paths: BTreeSet<_> = resolved.collect();
-    // What is below the data directory is named whether it exists yet or not.
-    paths.extend(parts);
-    paths.insert(data_dir);
-    paths.extend(local_storage.map(Path::to_owned));
-    let mut text = "# Written by `xebec install`.\n[Unit]\n".to_owned();
-    // systemd takes only normalized paths.
-    for path in paths
-        .iter()
-        .filter(|path| !path.iter().any(|part| part == ".."))
-    {
-        let path = path.display().to_string();
-        let quoted = path
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('%', "%%");
-        text += &format!("RequiresMountsFor=\"{quoted}\"\n");
-    }
-    Ok(text)
-}
-
 /// Keeps the one before it, to go back to.
 fn install_config(service: Service, text: &str) -> Result<()> {
     fs::create_dir_all(CONFIG_DIR)?;
@@ -175,33 +166,10 @@ fn install_binary(service: Service) -> Result<&'static str> {
     if own == Path::new(PACKAGED) && service.has_packaged_unit() {
         return Ok(PACKAGED);
     }
-    install_file(Path::new(LOCAL), &fs::read(own)?, 0o755)?;
-    Ok(LOCAL)
-}
-
-/// Whether the unit has changed.
-fn install_unit(service: Service, program: &str) -> Result<bool> {
-    let file = service.unit_file();
-    if program == LOCAL {
-        return install_file(&file, service.unit.as_bytes(), 0o644);
-    }
-    // One from before the package would hide the package's.
-    let is_stale = fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL));
-    if is_stale {
-        service.control(&["disable"])?;
-        atomic_file::remove(&file)?;
-    }
-    Ok(is_stale)
-}
-
-/// Writes a file if it differs; whether it did.
-fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
-    if fs::read(file).is_ok_and(|there| there == content) {
-        return Ok(false);
-    }
-    file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    atomic_file::write(file, content, mode)?;
-    Ok(true)
+    let is_local = own == Path::new(LOCAL) || !service::is_read_only(Path::new(LOCAL));
+    let program = if is_local { LOCAL } else { OPT };
+    install_file(Path::new(program), &fs::read(own)?, 0o755)?;
+    Ok(program)
 }
 
 /// Other variables of the file stay, such as those of a proxy.
@@ -242,7 +210,12 @@ fn quoted(value: &str) -> String {
 fn provide_images(data_dir: &Path) -> Result<()> {
     let images = data_dir.join("agent/images");
     atomic_file::private_folder(&images)?;
-    for archive in fs::read_dir(IMAGES).into_iter().flatten().flatten() {
+    for archive in IMAGES
+        .into_iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten()
+    {
         let link = images.join(archive.file_name());
         if link.symlink_metadata().is_err() {
             std::os::unix::fs::symlink(archive.path(), link)?;
@@ -253,17 +226,14 @@ fn provide_images(data_dir: &Path) -> Result<()> {
 
 /// Starts the service again, and waits until it is ready or has ended.
 pub(super) async fn start(service: Service) -> Result<()> {
-    let (name, before) = (service.name(), service.property("InvocationID")?);
+    let (name, init) = (service.name(), service.init());
+    let (before, _) = init.state()?;
     println!("Starting {name}.");
-    service.control(&["restart", "--no-block"])?;
-    let is_ready = poll::every(SYSTEMD_POLL, START_TIMEOUT, async || {
-        let [invocation, state] = service.properties(["InvocationID", "SubState"])?;
-        ensure!(invocation != before);
-        match state.as_str() {
-            "running" => Ok(true),
-            "auto-restart" | "failed" | "dead" => Ok(false),
-            state => bail!("{state}"),
-        }
+    init.restart()?;
+    let is_ready = poll::every(STATE_POLL, START_TIMEOUT, async || {
+        let (invocation, state) = init.state()?;
+        ensure!(invocation != before && state != State::Starting);
+        Ok(state == State::Ready)
     });
     let what = match is_ready.await {
         Ok(true) => return Ok(()),
@@ -271,7 +241,8 @@ pub(super) async fn start(service: Service) -> Result<()> {
         Err(_) => "is still starting",
     };
     bail!(
-        "{name} {what}. Its log (journalctl -u {name}) ends with:\n{}",
+        "{name} {what}. Its log ({}) ends with:\n{}",
+        init.log_hint(),
         service.log()
     )
 }
@@ -302,21 +273,4 @@ async fn greet(args: &ServerArgs) -> Result<()> {
             .display()
     );
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_service_waits_for_the_disks_behind_links() {
-        let root = tempfile::tempdir().unwrap();
-        let (data, disk) = (root.path().join("100% data"), root.path().join("disk"));
-        std::fs::create_dir_all(data.join("agent")).unwrap();
-        std::fs::create_dir(&disk).unwrap();
-        std::os::unix::fs::symlink(&disk, data.join("agent/storage")).unwrap();
-        let text = super::mounts(&data, Some(&root.path().join("volumes"))).unwrap();
-        for path in ["100%% data", "100%% data/server/store", "disk", "volumes"] {
-            let line = format!("RequiresMountsFor=\"{}/{path}\"\n", root.path().display());
-            assert!(text.contains(&line), "{text}");
-        }
-    }
 }

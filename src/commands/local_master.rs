@@ -8,7 +8,7 @@ use super::install;
 use crate::backups::Bucket;
 use crate::cli::s3::S3Args;
 use crate::cli::{self, Command, DATA_DIR, ServerArgs};
-use crate::service::{self, Service};
+use crate::service::{Service, State};
 use crate::{data_dir, machine};
 
 pub struct LocalMaster {
@@ -61,7 +61,7 @@ impl LocalMaster {
 
     /// Whether [`Self::while_stopped`] stops and starts it.
     pub fn is_service(&self) -> bool {
-        self.installed.is_some() && service::systemd_runs()
+        self.installed.is_some() && Service::SERVER.init().is_booted()
     }
 
     /// Does `work` while no master runs on the directory. A service is stopped before, and started and waited for afterwards;
@@ -85,13 +85,13 @@ impl LocalMaster {
             "stopping {} needs root: use sudo",
             service.name()
         );
-        let ran = service.property("ActiveState")? != "inactive";
+        let ran = service.init().state()?.1 != State::Stopped;
         println!("Stopping {}.", service.name());
-        service.control(&["stop"])?;
+        service.init().stop()?;
         let outcome = tokio::task::spawn_blocking(work).await?;
         match &outcome {
             Ok(_) => install::start(service).await?,
-            Err(_) if ran => drop(service.control(&["start", "--no-block"])?),
+            Err(_) if ran => service.init().restart()?,
             Err(_) => {}
         }
         outcome

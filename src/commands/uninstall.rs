@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use super::{halt, member};
 use crate::cli::ClusterArgs;
 use crate::cli::install::{HaltArgs, UninstallArgs};
-use crate::service::{self, CONFIG_DIR, LOCAL, PACKAGED, Service};
+use crate::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
 use crate::{machine, poll};
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,28 +30,19 @@ pub async fn run(UninstallArgs { purge }: UninstallArgs) -> Result<()> {
 async fn remove(service: Service, purge: bool) -> Result<()> {
     let (name, config) = (service.name(), service.config_file());
     let data_dir = service.data_dir()?;
-    if purge && service == Service::SERVER && service.pid().is_some() {
-        leave_cluster(&data_dir).await.context(
-            "nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: systemctl stop \
-             xebec-server)",
-        )?;
+    let init = service.init();
+    if purge && service == Service::SERVER && init.pid().is_some() {
+        leave_cluster(&data_dir).await.with_context(|| format!("nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {})", init.command("stop")))?;
     }
-    let has_own_unit = service.unit_file().exists();
-    if has_own_unit || service.has_packaged_unit() {
-        service.control(&["disable"])?;
-        if service::systemd_runs() {
-            service.control(&["stop"])?;
-            // Only a unit that has failed is still known.
-            let _ = service.control(&["reset-failed"]);
-        }
-    }
+    init.uninstall()?;
     halt::run(HaltArgs {
         data_dir: data_dir.clone(),
         purge,
     })
     .await?;
-    let mut files = vec![service.unit_file(), service.mounts_file()];
-    files.extend([PACKAGED, LOCAL].map(|program| PathBuf::from(format!("{program}.previous"))));
+    let mut files = Vec::from(
+        [PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))),
+    );
     if purge {
         files.extend([
             service.data_dir_record(),
@@ -60,14 +51,13 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             config,
             crate::cli::kubeconfig::SHARED.into(),
             LOCAL.into(),
+            OPT.into(),
         ]);
     }
     files
         .iter()
+        .filter(|file| !service::is_read_only(file))
         .try_for_each(|file| atomic_file::remove(file))?;
-    // It stays if it holds the operator's own drop-ins.
-    let _ = service.mounts_file().parent().map(std::fs::remove_dir);
-    service::reload()?;
     if purge {
         // Only empty ones go.
         let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);

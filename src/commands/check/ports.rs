@@ -45,7 +45,7 @@ pub fn of(role: &Role) -> Vec<(&'static str, IpAddr, u16)> {
 }
 
 pub fn check(role: &Role) -> Vec<PreflightFailure> {
-    let service = role.service().pid();
+    let service = role.service().init().pid();
     let lack = |(flag, address, port): (&str, IpAddr, u16)| {
         let error = TcpListener::bind((address, port)).err()?;
         let fix = match error.kind() {

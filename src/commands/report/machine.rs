@@ -18,7 +18,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const LOG_BYTES: u64 = 256 << 10;
 /// Of each command's output: thousands of Services have many rules.
 const MAX_LINES: usize = 10_000;
-const JOURNAL: &str = "journalctl --identifier=xebec --lines=2000 --output=short-iso --no-pager";
+const JOURNAL_LINES: usize = 2000;
 const COMMANDS: [(&str, &str); 7] = [
     ("Kernel", "uname -a"),
     ("Addresses", "ip -details address"),
@@ -47,8 +47,12 @@ pub async fn state(data_dir: &Path) -> Vec<Section> {
 }
 
 pub async fn logs(data_dir: &Path) -> [Section; 2] {
+    let service = Service::configured().next().unwrap_or(Service::SERVER);
     [
-        section("Journal", output(JOURNAL, None).await),
+        section(
+            "Journal",
+            output(&service.init().log_command(JOURNAL_LINES), None).await,
+        ),
         section(
             "containerd's log",
             tail(&data_dir.join("agent/containerd/containerd.log")),

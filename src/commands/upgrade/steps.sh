@@ -22,6 +22,7 @@ restart() {
     esac
 }
 
+command -v systemctl >/dev/null || fail "this machine has no systemd: upgrade it by running \`xebec install $1\` of the new version there"
 program=$(property ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 [ -n "$program" ] || fail "there is no service $unit"
 process=/proc/$(property MainPID)
