@@ -35,7 +35,7 @@ pub fn read(file: &Path, command: &Command) -> Result<Map<String, Value>> {
 /// A file with these entries. JSON's values are YAML's, and its quotes keep text text.
 pub fn render(command: &str, entries: &Map<String, Value>) -> String {
     let mut text = format!(
-        "# The flags of `xebec {command}`. After a change: systemctl restart xebec-{command}\n"
+        "# The flags of `xebec {command}`. After a change, restart the service xebec-{command}.\n"
     );
     text.extend(
         entries

@@ -139,6 +139,12 @@ impl Service {
         }
     }
 
+    /// Advice for when it does not respond.
+    pub fn where_to_look(self) -> String {
+        let init = self.init();
+        format!("see `{}` and `{}`", init.command("status"), init.log_hint())
+    }
+
     /// The end of what it has logged.
     pub fn log(self) -> String {
         output("sh", &["-c", &self.init().log_command(8)]).unwrap_or_default()

@@ -149,7 +149,7 @@ impl Status {
                         "rejects your credentials",
                         "get a new kubeconfig, and check the clock",
                     ),
-                    _ => ("does not respond", local.api_fix()),
+                    _ => ("does not respond", &*local.api_fix()),
                 };
                 status.summary = format!("API: {state}");
                 status

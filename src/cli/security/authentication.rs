@@ -20,8 +20,7 @@ use crate::cli::node_loss::time;
 #[derive(Args, Debug, Clone)]
 pub struct AuthenticationArgs {
     /// With false, requests without credentials get 401, except reads of /healthz, /livez, /readyz and the ConfigMap cluster-info,
-    /// and the exchange of a pre-shared token,
-    /// which probes and joins need [default: true].
+    /// and the exchange of a pre-shared token, which probes and joins need [default: true].
     #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     anonymous_auth: Option<bool>,
     /// AuthenticationConfiguration file: OIDC issuers with CEL rules, and anonymous paths. Reloaded when it changes.

@@ -11,8 +11,6 @@ use crate::cli::ClusterArgs;
 use crate::health_socket::{self, Report};
 use crate::service::Service;
 
-const WITNESS_DOWN: &str = "it does not respond. Fix: see `systemctl status xebec-witness` and `journalctl -u xebec-witness`";
-
 #[derive(Default)]
 pub struct Local {
     report: Option<Report>,
@@ -50,9 +48,13 @@ impl Local {
             }
             // With a kubeconfig the question is about its cluster, of which this machine need not be part.
             None if is_agent && cluster.named_kubeconfig().is_none() => add_healthz(problems).await,
-            None if is_witness && cluster.named_kubeconfig().is_none() => {
-                problems.add("this witness", WITNESS_DOWN)
-            }
+            None if is_witness && cluster.named_kubeconfig().is_none() => problems.add(
+                "this witness",
+                format!(
+                    "it does not respond. Fix: {}",
+                    Service::WITNESS.where_to_look()
+                ),
+            ),
             None => {}
         }
         Self {
@@ -82,15 +84,15 @@ impl Local {
     }
 
     /// The advice for an API that does not respond.
-    pub fn api_fix(&self) -> &'static str {
+    pub fn api_fix(&self) -> String {
         let master = self.report.as_ref().and_then(|r| r.master.as_ref());
         match master.map(Vec::is_empty) {
-            Some(false) => "see the master's problems",
+            Some(false) => "see the master's problems".to_owned(),
             Some(true) => {
-                "the master is running and may still be starting; check the server in the kubeconfig, and the clock"
+                "the master is running and may still be starting; check the server in the kubeconfig, and the clock".to_owned()
             }
             None => {
-                "on the master, see `systemctl status xebec-server` and `journalctl -u xebec-server`"
+                format!("on the master, {}", Service::SERVER.where_to_look())
             }
         }
     }
@@ -111,7 +113,7 @@ async fn add_healthz(problems: &mut Problems) {
             failed.for_each(|problem| problems.add("this node", problem));
         }
         Err(error) => {
-            let fix = "see `systemctl status xebec-agent` and `journalctl -u xebec-agent`";
+            let fix = Service::AGENT.where_to_look();
             let problem = format!("its agent does not respond: {error:#}. Fix: {fix}");
             problems.add("this node", problem);
         }
