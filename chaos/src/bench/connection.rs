@@ -9,6 +9,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -147,7 +148,7 @@ impl Connection {
 
 fn tls(config: &Kubeconfig) -> Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in rustls_pemfile::certs(&mut config.ca_pem.as_slice()) {
+    for certificate in CertificateDer::pem_slice_iter(config.ca_pem.as_slice()) {
         roots.add(certificate?)?;
     }
     let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
@@ -155,8 +156,10 @@ fn tls(config: &Kubeconfig) -> Result<rustls::ClientConfig> {
         None => builder.with_no_client_auth(),
         Some((chain, key)) => {
             let chain: Vec<CertificateDer<'static>> =
-                rustls_pemfile::certs(&mut chain.as_slice()).collect::<Result<_, _>>()?;
-            let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut key.as_slice())?
+                CertificateDer::pem_slice_iter(chain.as_slice()).collect::<Result<_, _>>()?;
+            let key: PrivateKeyDer<'static> = PrivateKeyDer::pem_slice_iter(key.as_slice())
+                .next()
+                .transpose()?
                 .context("the kubeconfig's key is no PEM key")?;
             builder.with_client_auth_cert(chain, key)?
         }

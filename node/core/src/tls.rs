@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -25,7 +26,7 @@ where
 fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
     let what = "certificate";
     let text = pem.read().map_err(invalid(what))?;
-    let list = rustls_pemfile::certs(&mut text.as_slice())
+    let list = CertificateDer::pem_slice_iter(text.as_slice())
         .collect::<Result<Vec<_>, _>>()
         .map_err(invalid(what))?;
     if list.is_empty() {
@@ -49,7 +50,9 @@ pub fn seconds_left(pem: &Pem) -> Option<f64> {
 fn private_key(pem: &Pem) -> Result<PrivateKeyDer<'static>, AgentError> {
     let what = "private key";
     let text = pem.read().map_err(invalid(what))?;
-    rustls_pemfile::private_key(&mut text.as_slice())
+    PrivateKeyDer::pem_slice_iter(text.as_slice())
+        .next()
+        .transpose()
         .map_err(invalid(what))?
         .ok_or_else(|| invalid(what)("no PRIVATE KEY in the PEM data"))
 }

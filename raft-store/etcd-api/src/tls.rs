@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -159,19 +160,21 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    rustls_pemfile::certs(&mut read(path)?.as_slice())
+    CertificateDer::pem_slice_iter(read(path)?.as_slice())
         .collect::<Result<_, _>>()
         .map_err(|source| TlsError::Read {
             path: path.to_owned(),
-            source,
+            source: std::io::Error::other(source),
         })
 }
 
 fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let found = rustls_pemfile::private_key(&mut read(path)?.as_slice());
+    let found = PrivateKeyDer::pem_slice_iter(read(path)?.as_slice())
+        .next()
+        .transpose();
     let found = found.map_err(|source| TlsError::Read {
         path: path.to_owned(),
-        source,
+        source: std::io::Error::other(source),
     })?;
     found.ok_or_else(|| TlsError::NoKey {
         path: path.to_owned(),
