@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use admission::DefaultTolerations;
@@ -9,6 +10,7 @@ use api_server::{AuditConfig, SecurityOptions};
 use cluster_settings::ClusterSettings;
 use controllers::{AutoscalingOptions, ControllerList};
 use health::Health;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 /// Settings of a control plane.
@@ -18,6 +20,8 @@ pub struct ControlPlaneConfig {
     pub directory: PathBuf,
     /// Where the API listens; port 0 takes a free one.
     pub listen: SocketAddr,
+    /// Set in a cluster that exists for one test.
+    pub test: Option<TestConfig>,
     /// Further ports at the same address, for metrics.
     pub component_ports: Vec<(api_server::ComponentPort, u16)>,
     /// The TCP ports of this master's store and node, which LoadBalancer Services must not take.
@@ -60,7 +64,20 @@ pub struct ControlPlaneConfig {
     pub health: Health,
 }
 
+/// How a test cluster differs from a master. It also does not encrypt Secrets, since its store is in memory.
+#[derive(Clone, Debug)]
+pub struct TestConfig {
+    /// The API's sockets, in place of `listen`. They are served once the first objects exist, so any response means "ready".
+    pub listeners: Vec<Arc<TcpListener>>,
+    /// As kube-apiserver alone: there is no scheduler, and none of the objects that an installer would make.
+    pub is_api_only: bool,
+}
+
 impl ControlPlaneConfig {
+    pub(crate) fn is_api_only(&self) -> bool {
+        self.test.as_ref().is_some_and(|test| test.is_api_only)
+    }
+
     pub(crate) fn reserved_ports(&self) -> Vec<(&'static str, u16)> {
         use cluster_settings::ports::{PROBES, VXLAN, WIREGUARD};
         let components = self.component_ports.iter().map(|(_, port)| port);

@@ -12,7 +12,7 @@ use api_machinery::Status;
 use api_server::{
     ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts,
     ServiceRanges, Settings, SharedServiceRanges, StartError, Store, TASK_FIX,
-    ensure_security_objects,
+    ensure_api_server_objects, ensure_security_objects,
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
@@ -165,6 +165,9 @@ impl ControlPlane {
         );
         let admin = Client::new(api.backend(), superuser());
         first_objects(&admin, &api, &pki, &url, &config).await?;
+        for listener in config.test.iter().flat_map(|test| &test.listeners) {
+            api.serve_on(listener.clone(), pki.server_tls_config()?);
+        }
         let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.advertise_address), &url)?;
         let reloads = pki.reloads();
         let options = watch::Sender::new(options(&config, &pki, &tls)?);
@@ -174,7 +177,7 @@ impl ControlPlane {
             reader: api.reader(),
             availability: api.availability(),
             options: options.subscribe(),
-            scheduler: config.scheduler.clone(),
+            scheduler: (!config.is_api_only()).then(|| config.scheduler.clone()),
             // As upstream: the host, and a suffix that is unique to the process.
             identity: format!("{}_{}", config.node_name, uuid::Uuid::new_v4()),
             leadership,
@@ -314,8 +317,12 @@ async fn try_first_objects(
     url: &str,
     config: &ControlPlaneConfig,
 ) -> Result<(), Status> {
-    ensure_security_objects(admin, &api.reader(), pki, url).await?;
-    kubeadm::ensure(admin, config, url).await?;
+    if config.is_api_only() {
+        ensure_api_server_objects(admin, &api.reader(), pki).await?;
+    } else {
+        ensure_security_objects(admin, &api.reader(), pki, url).await?;
+        kubeadm::ensure(admin, config, url).await?;
+    }
     published_settings::ensure(admin, config, &pki.ca_pem()).await
 }
 
@@ -338,11 +345,12 @@ async fn start_api(
             default_tolerations: config.default_tolerations,
         },
     )?;
+    let is_master = config.test.is_none();
     let api_config = Config {
-        listen: Some(config.listen),
+        listen: is_master.then_some(config.listen),
         tls: Some(pki.server_tls_config()?),
         kubelet_tls: Some(pki.kubelet_tls_config()?),
-        encryption_key: Some(config.directory.join(ENCRYPTION_KEY_FILE)),
+        encryption_key: is_master.then(|| config.directory.join(ENCRYPTION_KEY_FILE)),
         settings: Settings {
             inflight: config.inflight,
             advertise_address,
@@ -358,6 +366,9 @@ async fn start_api(
         security: Box::new(|inside| security.build(inside)),
     };
     let api = ApiServer::start(api_config, store).await?;
+    if !is_master && !config.is_api_only() {
+        api.use_only_tunnels();
+    }
     for &(whose, port) in &config.component_ports {
         let address = SocketAddr::new(config.listen.ip(), port);
         api.serve_component(whose, address, pki.server_tls_config()?);

@@ -38,7 +38,8 @@ pub struct Leader {
     pub reader: Arc<dyn ObjectReader>,
     pub availability: Availability,
     pub options: watch::Receiver<Options>,
-    pub scheduler: scheduler::Configuration,
+    /// None in an API server that a test runs alone. It then writes no Leases of components either.
+    pub scheduler: Option<scheduler::Configuration>,
     /// The holder's name in the components' Leases.
     pub identity: String,
     pub leadership: Leadership,
@@ -95,7 +96,9 @@ impl Leader {
         tokio::join!(
             // First: who starts an informer lends it its parser, and the scheduler's is compiled for speed (docs/adr/0002).
             self.with_informers("scheduler", term, &informers, |informers, stop| {
-                let configuration = self.scheduler.clone();
+                let Some(configuration) = self.scheduler.clone() else {
+                    return stop.cancelled_owned().boxed();
+                };
                 scheduler::run(
                     backend.clone(),
                     informers,
@@ -124,6 +127,9 @@ impl Leader {
                     .boxed()
             }),
             self.task("leader-leases", term, || {
+                if self.scheduler.is_none() {
+                    return std::future::pending().boxed();
+                }
                 let identity = self.identity.clone();
                 component_leases::keep(backend.clone(), identity, fence.clone(), term.clone())
                     .map(Ok)

@@ -19,7 +19,7 @@ mod rotation;
 mod scrape_targets;
 
 pub use api_machinery::Schedule;
-pub use config::ControlPlaneConfig;
+pub use config::{ControlPlaneConfig, TestConfig};
 pub use control_plane::{ControlPlane, ControlPlaneError, certificates};
 pub use controllers::{AutoscalingOptions, ControllerList};
 pub use endpoints::LivingMasters;

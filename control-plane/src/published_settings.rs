@@ -26,6 +26,9 @@ pub async fn ensure(
 ) -> Result<(), Status> {
     let settings = config.settings();
     add_service_family(client, &settings).await?;
+    if config.is_api_only() {
+        return Ok(());
+    }
     cluster_dns::ensure(client, &settings).await?;
     let wanted = config_map(settings, config, ca_pem);
     match client.get::<ConfigMap>(Some(NAMESPACE), NAME).await {

@@ -558,6 +558,7 @@ fn control_plane_config(
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
         listen: address::listen(args, identified.advertise_address),
+        test: None,
         component_ports: args.metrics.ports(),
         own_ports: vec![
             args.store_peer_port,

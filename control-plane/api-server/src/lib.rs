@@ -50,11 +50,11 @@ pub use registry::conversion::to_storage_version;
 pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{
-    SecurityConfig, SecurityOptions, SecurityParts, ensure_security_objects,
+    SecurityConfig, SecurityOptions, SecurityParts, ensure_api_server_objects,
+    ensure_security_objects,
 };
 pub use server::{ApiServer, StartError, TASK_FIX};
-pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError, InitialKeys};
-#[doc(hidden)]
+pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError, InitialKeys, decrypt_entries};
 pub use storage::memory::MemoryStore;
 pub use storage::readiness::quorum_check;
 pub use storage::store::{

@@ -155,7 +155,7 @@ impl ApiServer {
         start_flow_control(&core, &backend, &reader, &tasks).await;
         maintain(&core, &tasks);
         Ok(Self {
-            address: accept(listener, config.tls, &core, &connections),
+            address: accept(listener.map(Arc::new), config.tls, &core, &connections),
             core,
             backend,
             reader,
@@ -188,6 +188,16 @@ impl ApiServer {
     /// To be called when this machine runs a node: pods are then reached over its own network.
     pub fn join_pod_network(&self) {
         self.core.dialer.join_pod_network();
+    }
+
+    /// To be called if this machine's network does not lead to the cluster's nodes and pods, but perhaps to another's.
+    pub fn use_only_tunnels(&self) {
+        self.core.dialer.use_only_tunnels();
+    }
+
+    /// Serves the API on a socket that the caller has bound.
+    pub fn serve_on(&self, listener: Arc<TcpListener>, tls: Arc<rustls::ServerConfig>) {
+        accept(Some(listener), Some(tls), &self.core, &self.connections);
     }
 
     /// Where it listens, with the port that was chosen for 0.
@@ -260,14 +270,14 @@ async fn start_watch_cache(
 
 /// Serves whoever connects, where there is a listener, and returns its address.
 fn accept(
-    listener: Option<TcpListener>,
+    listener: Option<Arc<TcpListener>>,
     tls: Option<Arc<rustls::ServerConfig>>,
     core: &Arc<Core>,
     tasks: &TaskTracker,
 ) -> Option<SocketAddr> {
     let listener = listener?;
     let address = listener.local_addr().ok();
-    let (listener, core, all) = (Arc::new(listener), core.clone(), tasks.clone());
+    let (core, all) = (core.clone(), tasks.clone());
     let check = core.health.check("api-listener", TASK_FIX);
     tasks.spawn(check.keep_running(core.stop.clone(), move || {
         let (core, stop) = (core.clone(), core.stop.clone());

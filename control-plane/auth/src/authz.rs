@@ -115,6 +115,7 @@ impl Authorization {
             let decision = match mode {
                 Mode::Node => self.node.decide(user, query),
                 Mode::Rbac => self.rbac.decide(user, query),
+                Mode::AlwaysAllow => Decision::allow(""),
                 Mode::Webhook(webhook) => Box::pin(webhook.decide(user, query)).await,
             };
             if decision.verdict != Verdict::NoOpinion {

@@ -75,6 +75,7 @@ pub type Stream = Box<dyn Duplex>;
 pub struct Dialer {
     reader: Arc<dyn ObjectReader>,
     tunnels: Tunnels,
+    only_tunnels: AtomicBool,
     /// Whether a node's agent has connected this machine with the network of pods.
     in_pod_network: AtomicBool,
 }
@@ -84,6 +85,7 @@ impl Dialer {
         Self {
             reader,
             tunnels: Tunnels::default(),
+            only_tunnels: AtomicBool::new(false),
             in_pod_network: AtomicBool::new(false),
         }
     }
@@ -91,6 +93,11 @@ impl Dialer {
     /// From now on pods can be dialed directly.
     pub fn join_pod_network(&self) {
         self.in_pod_network.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on nodes and their pods are never dialed directly.
+    pub fn use_only_tunnels(&self) {
+        self.only_tunnels.store(true, Ordering::Relaxed);
     }
 
     /// Adds a tunnel that is never removed, for tests.
@@ -116,6 +123,13 @@ impl Dialer {
         let address = target.address();
         if target.node.is_empty() {
             return dial::direct(address).await.map_err(DialFailure::Direct);
+        }
+        if self.only_tunnels.load(Ordering::Relaxed) {
+            return self
+                .tunnels
+                .connect(&target.node, address)
+                .await
+                .map_err(DialFailure::Tunnel);
         }
         let is_inside = self.in_pod_network.load(Ordering::Relaxed);
         let newest = self.tunnels.newest(&target.node);

@@ -9,6 +9,7 @@
 mod authority;
 pub mod claims;
 mod client_trust;
+mod external;
 pub mod files;
 mod key_file;
 mod kubeconfig;
@@ -154,6 +155,7 @@ struct Shared {
     /// What was made on request and is renewed with the rest. Locked while certificates are issued: one at a time, so that
     /// a certificate always meets its key.
     issued: Mutex<Issued>,
+    external: Mutex<external::External>,
 }
 
 #[derive(Default)]
@@ -192,6 +194,7 @@ impl Pki {
             kubelet_client: tls::LiveCertificate::new(&kubelet_client)?,
             front_proxy_client: tls::LiveCertificate::new(&front_proxy_client)?,
             issued: Mutex::default(),
+            external: Mutex::default(),
         }));
         pki.renew(SystemTime::now())?;
         Ok(pki)
@@ -322,8 +325,10 @@ impl Pki {
     /// TLS of the API's port: HTTP/2 and HTTP/1.1, client certificates asked for but not required. Whether a client's
     /// certificate is valid is decided by [`client_trust`](Self::client_trust), so that a bad one is answered with 401.
     pub fn server_tls_config(&self) -> Result<Arc<rustls::ServerConfig>, PkiError> {
-        let hints = vec![self.0.ca.load().subject(), self.0.front_proxy_ca.subject()];
-        tls::server_config(&self.0.serving, hints)
+        let external = self.0.external.lock();
+        let mut hints = vec![self.0.ca.load().subject(), self.0.front_proxy_ca.subject()];
+        hints.extend_from_slice(&external.client_ca_subjects);
+        tls::server_config(external.serving.as_ref().unwrap_or(&self.0.serving), hints)
     }
 
     /// Verifies client certificates.

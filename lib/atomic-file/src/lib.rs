@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What could not be done to which file.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +26,13 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// What the name of a draft ends with.
 pub const DRAFT: &str = ".part";
+
+static SYNCS: AtomicBool = AtomicBool::new(true);
+
+/// Turns fsync off or on for the whole process. Only a test cluster, whose files end with it, may turn it off.
+pub fn set_sync(is_on: bool) {
+    SYNCS.store(is_on, Ordering::Relaxed);
+}
 
 /// A file that is being written beside the one that it will replace. Removed when dropped.
 pub struct Draft {
@@ -61,6 +69,9 @@ impl Draft {
 
     pub fn finish(self) -> Result<()> {
         let finish = || {
+            if !SYNCS.load(Ordering::Relaxed) {
+                return fs::rename(&self.path, &self.target);
+            }
             self.file.sync_all()?;
             fs::rename(&self.path, &self.target)?;
             File::open(self.target.with_file_name("."))?.sync_all()

@@ -20,7 +20,7 @@ use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::{alarm, range};
 use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
 use crate::repair::moved_aside;
-use crate::{KeyRange, Member, PutRequest, RangeRequest, limits};
+use crate::{KeyRange, KeyValue, Member, PutRequest, RangeRequest, limits};
 
 /// The row that holds the [`Predecessor`].
 const PREDECESSOR: &[u8] = b"predecessor";
@@ -149,12 +149,18 @@ impl StoppedMember {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RestoreError> {
+        let found = self.range(KeyRange::single(Bytes::copy_from_slice(key)))?;
+        Ok(found.into_iter().next().map(|kv| kv.value))
+    }
+
+    /// The keys in a range, with their values.
+    pub fn range(&self, range: KeyRange) -> Result<Vec<KeyValue>, RestoreError> {
         let request = RangeRequest {
-            range: KeyRange::single(Bytes::copy_from_slice(key)),
+            range,
             ..RangeRequest::default()
         };
         let found = range::range(&self.engine, self.mvcc.horizon, &request).map_err(unexpected)?;
-        Ok(found.kvs.into_iter().next().map(|kv| kv.value))
+        Ok(found.kvs)
     }
 
     /// Makes the data a new cluster of one. A crash leaves the old member, or all of the new cluster.

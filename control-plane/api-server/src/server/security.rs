@@ -26,7 +26,7 @@ use crate::handlers::reviews::review_resources;
 use crate::handlers::token_requests::TokenRequests;
 use crate::server::config::{Inside, Security};
 
-pub use objects::ensure_security_objects;
+pub use objects::{ensure_api_server_objects, ensure_security_objects};
 
 /// What an operator configures. The default is a server without flags.
 #[derive(Clone, Debug, Default)]

@@ -10,6 +10,7 @@
 mod encrypted_store;
 mod initial_keys;
 mod key_ring;
+mod offline;
 mod ring_file;
 mod root;
 mod rotation;
@@ -21,6 +22,7 @@ use crate::storage::store::StoreError;
 
 pub(crate) use encrypted_store::EncryptedStore;
 pub use initial_keys::InitialKeys;
+pub use offline::decrypt_entries;
 
 /// The root key's file below `DATA_DIR/server`, mode 600, equal on all masters.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";

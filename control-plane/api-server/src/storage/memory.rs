@@ -1,7 +1,7 @@
-//! A store in memory, for tests and benchmarks of the layers above the store.
+//! A store in memory, for test clusters, and for tests and benchmarks of the layers above the store.
 //!
-//! Keeps full history until it is compacted and behaves as a one-member store would, but forgets all when dropped. It is
-//! no cache and no part of a served cluster.
+//! Keeps full history until it is compacted and behaves as a one-member store would, but forgets all when dropped. It checks
+//! no fences, since its only user is always the leader.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -40,22 +40,52 @@ struct Inner {
 pub struct MemoryStore {
     inner: Arc<Mutex<Inner>>,
     applied: Arc<watch::Sender<Revision>>,
+    max_request_bytes: usize,
 }
 
 impl Default for MemoryStore {
     fn default() -> Self {
+        Self::with_entries(0, Vec::new(), usize::MAX)
+    }
+}
+
+impl MemoryStore {
+    /// A store that holds `entries` at `revision`, and no history before it. It refuses larger transactions than the given size.
+    pub fn with_entries(revision: Revision, entries: Vec<Entry>, max_request_bytes: usize) -> Self {
+        let keys = entries.into_iter().map(|entry| {
+            (
+                entry.key.clone(),
+                vec![Version {
+                    revision: entry.mod_revision,
+                    entry: Some(entry),
+                }],
+            )
+        });
+        // The changes of `revision` itself are lost too, so the history begins with an empty revision.
+        let first = revision + 1;
         let inner = Inner {
-            revision: 1,
-            compacted: 0,
-            keys: BTreeMap::new(),
+            revision: first,
+            compacted: if revision == 0 { 0 } else { first },
+            keys: keys.collect(),
             log: VecDeque::new(),
             leases: HashMap::new(),
             next_lease: 1,
         };
         Self {
             inner: Arc::new(Mutex::new(inner)),
-            applied: Arc::new(watch::Sender::new(1)),
+            applied: Arc::new(watch::Sender::new(first)),
+            max_request_bytes,
         }
+    }
+
+    /// The current revision, and all entries at it.
+    pub fn entries(&self) -> (Revision, Vec<Entry>) {
+        let inner = self.inner.lock();
+        let entries = inner
+            .keys
+            .values()
+            .filter_map(|versions| versions.last()?.entry.clone());
+        (inner.revision, entries.collect())
     }
 }
 
@@ -147,6 +177,10 @@ impl Inner {
             revision: self.revision,
             ..RangeResult::default()
         };
+        // A client's continue token can start beyond the end.
+        if range.start > range.end {
+            return result;
+        }
         let bounds = (
             Bound::Included(range.start.clone()),
             Bound::Excluded(range.end.clone()),
@@ -222,6 +256,14 @@ impl Store for MemoryStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
+        let sizes = txn.then.iter().map(|op| match op {
+            Op::Put { key, value, .. } => key.len() + value.len(),
+            Op::Get { key } | Op::Delete { key } => key.len(),
+        });
+        let bytes: usize = sizes.sum();
+        if bytes > self.max_request_bytes {
+            return Err(StoreError::TooLarge(bytes));
+        }
         let mut inner = self.inner.lock();
         let succeeded = txn.compares.iter().all(|c| inner.holds(c));
         let gets = inner.run(if succeeded { txn.then } else { txn.otherwise });

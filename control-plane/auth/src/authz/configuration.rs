@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::webhook::{WebhookAuthorizer, WebhookSpec};
 
+const MODE_FLAG: &str = "--authorization-mode";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
@@ -31,6 +32,8 @@ struct AuthorizerSpec {
 pub(super) enum Mode {
     Node,
     Rbac,
+    /// Only test clusters have it.
+    AlwaysAllow,
     Webhook(Box<WebhookAuthorizer>),
 }
 
@@ -90,22 +93,38 @@ impl AuthorizationConfiguration {
     /// From `--authorization-mode`, and the webhook that the flags name.
     pub fn of_flags(
         names: &[String],
-        mut webhook: Option<WebhookAuthorizer>,
+        webhook: Option<WebhookAuthorizer>,
     ) -> Result<Self, ConfigError> {
-        let flag = "--authorization-mode";
+        Self::new(MODE_FLAG, Self::modes(names, webhook, Mode::new)?)
+    }
+
+    /// The same for an API server that a test runs alone: it needs neither Node nor RBAC, and may allow everything.
+    pub fn of_test_flags(
+        names: &[String],
+        webhook: Option<WebhookAuthorizer>,
+    ) -> Result<Self, ConfigError> {
+        let modes = Self::modes(names, webhook, |name, webhook| match name {
+            "AlwaysAllow" => Ok(Mode::AlwaysAllow),
+            _ => Mode::new(name, webhook),
+        });
+        modes.map(Self)
+    }
+
+    fn modes(
+        names: &[String],
+        mut webhook: Option<WebhookAuthorizer>,
+        mode: fn(&str, Option<WebhookAuthorizer>) -> Result<Mode, ConfigError>,
+    ) -> Result<Vec<Mode>, ConfigError> {
         let agree = names.iter().filter(|name| *name == "Webhook").count()
             == usize::from(webhook.is_some());
         require(
             agree,
-            flag,
+            MODE_FLAG,
             "Webhook and --authorization-webhook-config-file need each other",
         )?;
-        Self::new(
-            flag,
-            each(flag, names, |name| {
-                Mode::new(name, webhook.take_if(|_| name == "Webhook"))
-            })?,
-        )
+        each(MODE_FLAG, names, |name| {
+            mode(name, webhook.take_if(|_| name == "Webhook"))
+        })
     }
 
     fn new(field: &str, modes: Vec<Mode>) -> Result<Self, ConfigError> {

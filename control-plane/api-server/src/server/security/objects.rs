@@ -28,6 +28,19 @@ pub async fn ensure_security_objects(
     pki: &Pki,
     server_url: &str,
 ) -> Result<(), Status> {
+    ensure_api_server_objects(client, reader, pki).await?;
+    ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await
+}
+
+/// Those of [`ensure_security_objects`] that kube-apiserver makes by itself.
+///
+/// # Errors
+/// What the first refused write says.
+pub async fn ensure_api_server_objects(
+    client: &Client,
+    reader: &Arc<dyn ObjectReader>,
+    pki: &Pki,
+) -> Result<(), Status> {
     let policy = with_aggregated_rules(bootstrap_objects());
     futures::stream::iter(policy)
         .map(|wanted| async move { ensure_policy(client, &**reader, &wanted).await })
@@ -41,7 +54,6 @@ pub async fn ensure_security_objects(
     );
     ensure_config_map(client, &**reader, &authentication).await?;
     ensure_token_tracking(client, &**reader).await?;
-    ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await?;
     // Whoever starts next is authorized from the caches: they must have seen the roles.
     reader
         .get_latest("", "namespaces", "", "default")
@@ -122,7 +134,7 @@ async fn ensure_token_tracking(client: &Client, reader: &dyn ObjectReader) -> Re
 /// What aggregated API servers need to know to believe the front proxy and clients' certificates.
 fn authentication_data(pki: &Pki) -> Value {
     json!({
-        "client-ca-file": pki.ca_pem(),
+        "client-ca-file": pki.client_ca_pem(),
         "requestheader-allowed-names": "[\"front-proxy-client\"]",
         "requestheader-client-ca-file": pki.front_proxy_ca_pem(),
         "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",

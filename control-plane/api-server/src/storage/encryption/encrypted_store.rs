@@ -196,7 +196,7 @@ fn roots(path: &Path) -> Result<Vec<super::transformer::AesGcmKey>, EncryptionEr
     })
 }
 
-fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, EncryptionError> {
+pub(super) fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, EncryptionError> {
     ring_file::decode(entry, &roots(root_path)?).map_err(|error| match error {
         RingError::Decrypt(error) => EncryptionError::OtherRoot {
             path: root_path.to_owned(),

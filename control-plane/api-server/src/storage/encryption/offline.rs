@@ -1,0 +1,30 @@
+//! Decryption of a store's entries without an API server.
+
+use std::path::Path;
+
+use super::encrypted_store::decode;
+use super::{EncryptionError, RING_KEY, is_encrypted};
+use crate::storage::store::Entry;
+
+/// Decrypts all entries of a store in place. Without the root key's file it removes the encrypted ones instead.
+///
+/// # Errors
+/// When the root key is another one, or a value cannot be decrypted.
+pub fn decrypt_entries(
+    entries: &mut Vec<Entry>,
+    root_path: Option<&Path>,
+) -> Result<(), EncryptionError> {
+    let ring = entries.iter().find(|entry| entry.key == RING_KEY);
+    let Some((ring, root_path)) = ring.zip(root_path) else {
+        entries.retain(|entry| !is_encrypted(&entry.key));
+        return Ok(());
+    };
+    let ring = decode(ring, root_path)?;
+    for entry in entries.iter_mut().filter(|entry| is_encrypted(&entry.key)) {
+        let plain = ring.decrypt(&entry.key, &entry.value);
+        entry.value = plain.map_err(|error| {
+            EncryptionError::Ring(format!("{}: {error}", entry.key.escape_ascii()))
+        })?;
+    }
+    Ok(())
+}

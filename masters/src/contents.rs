@@ -1,0 +1,63 @@
+//! The objects of a snapshot, read without starting a member. None of the cluster's keys is among them.
+
+use std::path::Path;
+
+use anyhow::{Result, anyhow, ensure};
+use api_server::{ENCRYPTION_KEY_FILE, Entry, Revision, decrypt_entries};
+use cluster_settings::ClusterSettings;
+use raft_store::{KeyRange, StoppedMember};
+
+use crate::join_token::JoinToken;
+use crate::{reset, settings, stored_keys};
+
+pub struct Contents {
+    pub revision: Revision,
+    /// Secrets are decrypted.
+    pub objects: Vec<Entry>,
+    /// Snapshots of versions before 0.3 have none.
+    pub settings: Option<ClusterSettings>,
+}
+
+impl Contents {
+    /// Unpacks the snapshot into `scratch`, which the caller removes. Without the server token, Secrets are left out.
+    pub fn read(snapshot: &Path, token: Option<&str>, scratch: &Path) -> Result<Self> {
+        let store = scratch.join(reset::STORE);
+        raft_store::restore(snapshot, &reset::only_member(&store))
+            .map_err(|error| anyhow!(health::describe(&error)))?;
+        let member = StoppedMember::open(&store)?;
+        let bundle = member.get(stored_keys::KEY)?;
+        ensure!(
+            bundle.is_some(),
+            "it is no snapshot of a master: {}",
+            stored_keys::NO_KEYS
+        );
+        if let Some(token) = token {
+            stored_keys::open_bundle(bundle, &token.parse::<JoinToken>()?)?
+                .add_root_keys(scratch)?;
+        }
+        let entries = member
+            .range(KeyRange::prefix("/"))?
+            .into_iter()
+            .map(|kv| Entry {
+                key: kv.key,
+                value: kv.value,
+                create_revision: kv.create_revision.unsigned_abs(),
+                mod_revision: kv.mod_revision.unsigned_abs(),
+                lease: 0,
+            });
+        let mut objects: Vec<Entry> = entries.collect();
+        decrypt_entries(
+            &mut objects,
+            token.map(|_| scratch.join(ENCRYPTION_KEY_FILE)).as_deref(),
+        )?;
+        objects.retain(|entry| entry.key.starts_with(b"/registry/"));
+        let record = member
+            .get(&settings::KEY)?
+            .map(|json| serde_json::from_slice::<settings::Record>(&json));
+        Ok(Self {
+            revision: member.revision().unsigned_abs(),
+            objects,
+            settings: record.transpose()?.map(|record| record.settings),
+        })
+    }
+}
