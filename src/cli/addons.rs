@@ -8,6 +8,9 @@ pub struct AddonArgs {
     /// Ingress controller to install, on ports 80 and 443. It is removed when no master has this flag any more.
     #[arg(long, value_enum, value_name = "NAME", default_value_t = IngressController::None)]
     pub ingress_controller: IngressController,
+    /// Do not install the releases of HelmChart objects. Use the same value on all masters.
+    #[arg(long)]
+    pub disable_helm_controller: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

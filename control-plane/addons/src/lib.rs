@@ -3,11 +3,12 @@
 //! Every master reads its own folder (`folder`, `manifest`) and publishes what changed there (`publish`) in one Secret for each
 //! file (`addon`, `secrets`). Only the leader applies them (`reconcile`), so masters whose folders differ do not fight
 //! (docs/adr/0094). An object is deleted only if a master saw it being removed (`removals`), an add-on created it, and no data would
-//! go with it (`prune`). Any other is held back for the administrator (`held`).
+//! go with it (`prune`). Any other is held back for the administrator (`held`). The releases of HelmCharts (`helm`) follow the same rule.
 
 mod addon;
 mod folder;
 mod held;
+mod helm;
 mod manifest;
 #[cfg(test)]
 mod model_test;
@@ -34,6 +35,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use held::{HeldBack, held_back};
+pub use helm::HelmConfig;
 pub use secrets::TYPE as SECRET_TYPE;
 
 /// The manifest of `--ingress-controller traefik`.
@@ -57,6 +59,8 @@ pub struct Config {
     pub leadership: watch::Receiver<Option<Bytes>>,
     pub backend: Arc<dyn Backend>,
     pub health: Health,
+    /// None turns the controller of HelmCharts off.
+    pub helm: Option<HelmConfig>,
 }
 
 /// Runs until `stop`.
@@ -77,6 +81,7 @@ async fn run_once(config: Arc<Config>) {
     let (sender, stored) = watch::channel(None);
     tokio::select! {
         () = secrets::watch(&client, sender) => {}
+        () = helm::run(&config, &client) => {}
         () = publish::run(&config, &client, stored.clone()) => {}
         () = reconcile::run(&config, &client, stored) => {}
     }

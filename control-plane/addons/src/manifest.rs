@@ -86,6 +86,19 @@ impl Manifest {
     }
 }
 
+/// The objects that Helm has rendered. Unlike in a file, duplicate keys are no error.
+pub fn rendered(text: &str) -> Result<Vec<Value>, ManifestError> {
+    let mut objects = Vec::new();
+    for (line, document) in documents(text) {
+        let parsed = api_server::parse_yaml(document.as_bytes());
+        let (value, _) = parsed.map_err(|error| ManifestError::Syntax(error.to_string()))?;
+        if !value.kind().is_empty() {
+            collect(line, value, &mut objects)?;
+        }
+    }
+    Ok(objects)
+}
+
 pub fn digest(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }

@@ -29,9 +29,7 @@ pub enum ObjectError {
         "the cluster does not serve this kind in {0}; check apiVersion and kind, or add its CustomResourceDefinition"
     )]
     UnknownKind(String),
-    #[error(
-        "Xebec has no Helm controller; use `helm install`, or replace it with the output of `helm template --include-crds`"
-    )]
+    #[error("this kind needs the program helm on every master, and no --disable-helm-controller")]
     HelmChart,
     /// The API's message may quote a value.
     #[error("it is invalid; `kubectl apply --server-side --dry-run=server` says why")]
@@ -266,13 +264,11 @@ impl Api {
 
     /// The path at which the object is applied.
     pub async fn locate(&mut self, object: &mut Object) -> Result<String, ObjectError> {
-        // Also where its CRD has come along from k3s: the object would be stored, and have no effect.
-        if object.id.group == "helm.cattle.io" {
-            return Err(ObjectError::HelmChart);
-        }
         let resource = self.resource(&object.api_version, &object.id.kind).await?;
-        let resource =
-            resource.ok_or_else(|| ObjectError::UnknownKind(object.api_version.clone()))?;
+        let resource = resource.ok_or_else(|| match object.id.group.as_str() {
+            crate::helm::GROUP => ObjectError::HelmChart,
+            _ => ObjectError::UnknownKind(object.api_version.clone()),
+        })?;
         Ok(resource.path(&mut object.id))
     }
 

@@ -26,7 +26,7 @@ pub enum Pruned {
 
 /// Prunes the objects of one round.
 pub struct Pruner<'a> {
-    api: &'a mut Api,
+    pub api: &'a mut Api,
     /// The uids of all direct and indirect owners of data, once an object has needed them.
     owners: Option<BTreeSet<String>>,
 }
@@ -47,17 +47,8 @@ impl<'a> Pruner<'a> {
             return Ok(Pruned::Nothing);
         };
         // Data come first: whoever reads the reason is about to delete the object by hand.
-        let reason = if DATA.contains(&(&id.group, &id.kind))
-            || id.kind == CRD && self.has_objects(&live).await?
-        {
-            Reason::HoldsData
-        } else if deletes_its_claims(&live) || self.owns_data(&live).await? {
-            Reason::OwnsData
-        } else if id.group.contains('.')
-            && !id.group.ends_with(".k8s.io")
-            && live.finalizers().next().is_some()
-        {
-            Reason::Finalizer
+        let reason = if let Some(reason) = self.risk_to_data(id, &live).await? {
+            reason
         } else if !is_created(&live) || live.annotation("meta.helm.sh/release-name").is_some() {
             Reason::Adopted
         } else if !is_confirmed {
@@ -67,6 +58,23 @@ impl<'a> Pruner<'a> {
             return Ok(Pruned::Deleted);
         };
         Ok(Pruned::Held(reason))
+    }
+
+    /// Why the deletion of this object may lose data.
+    pub async fn risk_to_data(
+        &mut self,
+        id: &ObjectId,
+        live: &Value,
+    ) -> Result<Option<Reason>, Status> {
+        if DATA.contains(&(&id.group, &id.kind)) || id.kind == CRD && self.has_objects(live).await?
+        {
+            return Ok(Some(Reason::HoldsData));
+        }
+        if deletes_its_claims(live) || self.owns_data(live).await? {
+            return Ok(Some(Reason::OwnsData));
+        }
+        let is_custom = id.group.contains('.') && !id.group.ends_with(".k8s.io");
+        Ok((is_custom && live.finalizers().next().is_some()).then_some(Reason::Finalizer))
     }
 
     async fn owns_data(&mut self, object: &Value) -> Result<bool, Status> {

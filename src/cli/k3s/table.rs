@@ -28,7 +28,6 @@ const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it
 const MASTERS_METRICS: &str = "the metrics are served at the API's --bind-address";
 const LOGGING: &str = "logs go to standard error, as detailed as --log-level says";
 const ENCRYPTED: &str = "Secrets are always encrypted, with AES-GCM";
-const NO_HELM: &str = "there is no Helm controller; use helm itself";
 
 /// Flags of `k3s server` and `k3s agent`.
 #[rustfmt::skip]
@@ -52,7 +51,8 @@ pub const FLAGS: &[Row] = &[
     ("disable=runtimes", Needless("only runtimes that a node has get a RuntimeClass, and yours are left alone")),
     ("disable", Refused("choose from local-storage, servicelb and coredns; to leave out a manifest, remove its file or add FILE.skip")),
     ("disable-cloud-controller kube-cloud-controller-manager-arg kube-cloud-controller-arg", Needless("there is no built-in cloud controller; for an external one set --cloud-provider external")),
-    ("disable-helm-controller helm-job-image helm-controller-arg", Needless(NO_HELM)),
+    ("disable-helm-controller", Same),
+    ("helm-job-image helm-controller-arg", Needless("the leading master runs the program helm itself, without a Job")),
     ("disable-apiserver disable-controller-manager disable-scheduler disable-etcd", Refused(WHOLE_MASTER)),
     ("kube-apiserver-arg", Component(API_SERVER)),
     ("kube-controller-manager-arg kube-controller-arg", Component(CONTROLLER_MANAGER)),

@@ -1,5 +1,7 @@
 //! Connects the add-ons with this master's folder, API and store.
 
+use std::path::Path;
+
 use control_plane::ControlPlane;
 use futures::FutureExt;
 use raft_store::Store;
@@ -15,6 +17,13 @@ pub(super) fn start(
     lifetime: &Lifetime,
 ) {
     let (leadership, store) = (leadership(store), store.clone());
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let helm = addons::HelmConfig {
+        find_program: node::find_program,
+        directory: absolute(&args.data_dir.join("server")),
+        kubeconfig: absolute(control_plane.kubeconfig()),
+        api: control_plane.local_address(),
+    };
     let config = addons::Config {
         folder: args.data_dir.join("server/manifests"),
         bundled: args.addons.manifests(),
@@ -22,6 +31,7 @@ pub(super) fn start(
         cluster_id: store.status().cluster_id,
         masters: Box::new(move || names(store.clone()).boxed()),
         leadership,
+        helm: (!args.addons.disable_helm_controller).then_some(helm),
         backend: control_plane.backend(),
         health: identified.health.clone(),
     };

@@ -74,6 +74,16 @@ async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
             redundancy.round_trip_ms
         ));
     }
+    // Without their CRD there are none.
+    let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts")
+        .await
+        .unwrap_or_default();
+    if items(&charts, "/items")
+        .flat_map(|chart| items(chart, "/metadata/finalizers"))
+        .any(|name| name == "xebec.io/helm-uninstall")
+    {
+        needs.push("HelmCharts".to_owned());
+    }
     if get(client, masters::settings::PATH).await?["copy"] == true {
         needs.push("the isolation of a restored copy".to_owned());
     }

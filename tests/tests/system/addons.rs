@@ -72,7 +72,7 @@ fn has_problem(kubectl: &Kubectl, text: &str) -> Result<()> {
 
 #[test]
 fn files_are_applied_healed_and_pruned() -> Result<()> {
-    let mut cluster = Cluster::control_plane()?;
+    let mut cluster = Cluster::control_plane_and(&["--disable-helm-controller"])?;
     let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
     let all = ["a", "b", "c"].map(|name| config_map(name, &format!("{name}ä")));
     let notepad = format!("\u{feff}{}", all.concat().replace('\n', "\r\n"));
@@ -89,7 +89,7 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
     prints(&kubectl, VALUES, "aä bä cä")?;
     has_problem(
         &kubectl,
-        "chart.yaml: HelmChart chart: Xebec has no Helm controller",
+        "chart.yaml: HelmChart chart: this kind needs the program helm",
     )?;
     let uid = || kubectl.run("get configmap c -o jsonpath={.metadata.uid}");
     let first = uid()?;

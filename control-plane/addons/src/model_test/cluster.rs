@@ -100,6 +100,7 @@ impl Cluster {
         std::mem::take(&mut self.running).cancel();
         for (name, leadership) in MASTERS.into_iter().zip(&self.leaderships) {
             let config = crate::Config {
+                helm: None,
                 folder: directory.join(name),
                 bundled: Vec::new(),
                 name: name.into(),

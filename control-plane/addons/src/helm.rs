@@ -1,0 +1,131 @@
+//! k3s' `HelmChart` and `HelmChartConfig`: the leader installs their releases by running the program `helm` (docs/adr/0117).
+//!
+//! `inputs` makes Helm's arguments and files from the objects, `program` runs Helm, `release` reads what Helm has stored, and
+//! `chart` decides what one HelmChart needs.
+
+mod chart;
+mod crds;
+mod error;
+mod inputs;
+mod program;
+mod release;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api_client::{Client, RawEvent, Verb, WorkQueue};
+use api_machinery::{PartialObject, Status};
+use futures::StreamExt;
+use health::Check;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use crate::Config;
+use chart::Charts;
+
+pub const GROUP: &str = "helm.cattle.io";
+/// Two, because the hook of one chart may wait for the pod network of another.
+const WORKERS: usize = 2;
+/// How often each HelmChart is compared with its Secrets and its release.
+const RESYNC: Duration = Duration::from_secs(30);
+/// How often a master without the CRDs looks for Helm.
+const SEARCH_PERIOD: Duration = Duration::from_secs(5);
+/// A HelmChartConfig is often applied just after its HelmChart.
+const DEBOUNCE: Duration = Duration::from_secs(1);
+const FIX: &str = "`kubectl describe helmcharts -A` shows each error";
+
+/// How a master runs Helm.
+pub struct HelmConfig {
+    pub find_program: fn(&str) -> Option<PathBuf>,
+    /// `DATA_DIR/server`, as an absolute path.
+    pub directory: PathBuf,
+    /// The admin kubeconfig, as an absolute path.
+    pub kubeconfig: PathBuf,
+    /// Where this machine reaches its own API server.
+    pub api: SocketAddr,
+}
+
+/// The namespace and the name of a HelmChart.
+type Key = (String, String);
+
+/// The end of a term of leadership kills the Helm processes of that term.
+pub async fn run(config: &Config, client: &Client) {
+    let Some(helm) = &config.helm else {
+        return std::future::pending().await;
+    };
+    let check = config.health.check("helm-charts", FIX);
+    let mut leadership = config.leadership.clone();
+    program::remove_leftovers(helm);
+    loop {
+        check.pass();
+        let fence = leadership.borrow_and_update().clone();
+        let leads = fence.is_some();
+        tokio::select! {
+            () = lead(helm, client.fenced(fence), &check), if leads => {}
+            changed = leadership.changed() => if changed.is_err() {
+                return;
+            },
+        }
+    }
+}
+
+async fn lead(helm: &HelmConfig, client: Client, check: &Check) {
+    let (queue, charts) = (WorkQueue::new(), Charts::new(helm, client.clone(), check));
+    let workers = [(); WORKERS].map(|()| work(&queue, &charts));
+    tokio::join!(
+        futures::future::join_all(workers),
+        feed(helm, &client, &queue, &charts)
+    );
+}
+
+async fn work(queue: &WorkQueue<Key>, charts: &Charts<'_>) {
+    while let Some(key) = queue.next().await {
+        if let Some(delay) = charts.sync(&key).await {
+            queue.add_after(key.clone(), delay);
+        }
+        queue.done(&key);
+    }
+}
+
+/// Each new watch begins with all objects, which is the resync.
+async fn feed(helm: &HelmConfig, client: &Client, queue: &WorkQueue<Key>, charts: &Charts<'_>) {
+    loop {
+        if (helm.find_program)(program::NAME).is_some() {
+            charts.report_crds(crds::ensure(client).await);
+        }
+        let watches = crds::PLURALS.map(|plural| client.backend().watch(GROUP, plural));
+        let follow = async {
+            if let [Ok(charts), Ok(configs)] = watches {
+                let mut events = futures::stream::select(charts, configs);
+                while let Some(event) = events.next().await {
+                    if let Some(key) = key_of(&event) {
+                        queue.add_after(key, DEBOUNCE);
+                    }
+                }
+            }
+            sleep(SEARCH_PERIOD).await;
+        };
+        let _ = timeout(RESYNC, follow).await;
+    }
+}
+
+fn key_of(event: &RawEvent) -> Option<Key> {
+    let (RawEvent::Applied { json } | RawEvent::Deleted { json }) = event else {
+        return None;
+    };
+    let meta = PartialObject::from_json(json).ok()?.metadata;
+    Some((String::from(&*meta.namespace), String::from(&*meta.name)))
+}
+
+/// Creates an object, or changes one by a merge patch.
+async fn write(client: &Client, verb: Verb, path: String, body: Value) -> Result<Value, Status> {
+    let content_type = match verb {
+        Verb::Patch => "application/merge-patch+json",
+        _ => "application/json",
+    };
+    let response = client
+        .raw(verb, path, content_type, body.to_string().into())
+        .await?;
+    serde_json::from_slice(&response).map_err(Status::internal_error)
+}

@@ -1,0 +1,456 @@
+//! What one HelmChart needs: nothing, an adoption, an upgrade or an uninstallation.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_client::{Client, EventRecorder, EventType, User, Verb};
+use api_machinery::{ObjectExt, Status};
+use health::Check;
+use k8s_openapi::api::core::v1::ObjectReference;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::error::ChartError;
+use super::inputs::{self, Inputs, Source};
+use super::program::Helm;
+use super::release::{RESOURCE_POLICY, Release, Revision};
+use super::{GROUP, HelmConfig, Key, RESYNC, write};
+use crate::objects::Api;
+use crate::problems::abridged;
+
+const FINALIZER: &str = "xebec.io/helm-uninstall";
+/// The annotation that holds a [`Record`].
+const RECORD: &str = "xebec.io/helm-release";
+/// By these two annotations, several controllers share the HelmCharts of a cluster.
+const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
+const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
+const MANAGER: &str = "xebec";
+const TRUSTED_NAMESPACE: &str = "kube-system";
+/// The fields that describe the Job in which k3s runs Helm.
+const JOB_FIELDS: [&str; 4] = [
+    "jobImage",
+    "backOffLimit",
+    "podSecurityContext",
+    "securityContext",
+];
+const FIRST_RETRY: Duration = Duration::from_secs(5);
+const LAST_RETRY: Duration = Duration::from_secs(300);
+
+/// What has been done for a HelmChart. It is not stored with the release, whose namespace may be a tenant's.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    /// The API path of the release's revisions.
+    storage: String,
+    /// Whether the release was installed for this HelmChart, by Xebec or by k3s.
+    created: bool,
+    /// The digest of the inputs that are in effect. It is empty from the start of an upgrade until its success.
+    digest: String,
+}
+
+impl Record {
+    fn of(chart: &Value, release: &Release) -> Option<Self> {
+        let record: Self = serde_json::from_str(chart.annotation(RECORD)?).ok()?;
+        (record.storage == release.collection()).then_some(record)
+    }
+}
+
+struct Failure {
+    /// Identifies the versions of the two objects; an edit of either ends the back-off.
+    version: String,
+    delay: Duration,
+    retry_at: Instant,
+    summary: String,
+}
+
+/// The controller of one term of leadership.
+pub struct Charts<'a> {
+    helm: &'a HelmConfig,
+    client: Client,
+    api: Api,
+    events: EventRecorder,
+    check: &'a Check,
+    failures: Mutex<BTreeMap<Key, Failure>>,
+}
+
+impl<'a> Charts<'a> {
+    pub fn new(helm: &'a HelmConfig, client: Client, check: &'a Check) -> Self {
+        let (api, events) = (
+            Api::new(client.clone()),
+            EventRecorder::start(client.clone(), "xebec-helm"),
+        );
+        Self {
+            helm,
+            client,
+            api,
+            events,
+            check,
+            failures: Mutex::default(),
+        }
+    }
+
+    pub fn report_crds(&self, written: Result<(), Status>) {
+        match written {
+            Ok(()) => self.report(),
+            Err(status) => self.check.fail(format_args!(
+                "cannot write the CRDs of {GROUP}: {}",
+                status.message
+            )),
+        }
+    }
+
+    fn report(&self) {
+        let failures = self.failures.lock();
+        let lines = failures.iter().map(|((namespace, name), failure)| {
+            format!("HelmChart {namespace}/{name}: {}", failure.summary)
+        });
+        match failures.is_empty() {
+            true => self.check.pass(),
+            false => self.check.fail(abridged(&Vec::from_iter(lines), " | ")),
+        }
+    }
+
+    /// Returns when to try again.
+    pub async fn sync(&self, key: &Key) -> Option<Duration> {
+        let paths = super::crds::PLURALS.map(|plural| path(plural, &key.0, &key.1));
+        let Ok((mut chart, config)) =
+            tokio::try_join!(self.api.get_json(&paths[0]), self.api.get_json(&paths[1]))
+        else {
+            return Some(FIRST_RETRY);
+        };
+        let version = format!(
+            "{} {} {} {}",
+            chart.uid(),
+            chart.generation(),
+            is_managed(&chart),
+            config.resource_version()
+        );
+        let last = self
+            .failures
+            .lock()
+            .get(key)
+            .filter(|last| last.version == version)
+            .map(|last| (last.delay, last.retry_at));
+        if let Some((_, retry_at)) = last.filter(|(_, retry_at)| *retry_at > Instant::now()) {
+            return Some(retry_at - Instant::now());
+        }
+        let error = match self.reconcile(&mut chart, &config).await {
+            Err(ChartError::Api(status)) if status.is_conflict() => return Some(super::DEBOUNCE),
+            outcome => outcome.err(),
+        };
+        if let Some(error) = &error
+            && let Ok(true) = self
+                .set_status(&mut chart, "Failed", &error.to_string())
+                .await
+        {
+            self.record(&chart, EventType::Warning, "Failed", error.summary());
+        }
+        // A tenant's HelmChart that is refused is no problem of the cluster. The resync notices a new permission.
+        let failure = error
+            .filter(|error| !matches!(error, ChartError::Forbidden(_)))
+            .map(|error| {
+                let longest = if matches!(error, ChartError::Helm(_) | ChartError::Timeout(_)) {
+                    LAST_RETRY
+                } else {
+                    RESYNC
+                };
+                let delay = last.map_or(FIRST_RETRY, |(delay, _)| longest.min(2 * delay));
+                Failure {
+                    version,
+                    delay,
+                    retry_at: Instant::now() + delay,
+                    summary: error.summary(),
+                }
+            });
+        let delay = failure.as_ref().map(|failure| failure.delay);
+        match failure {
+            Some(failure) => self.failures.lock().insert(key.clone(), failure),
+            None => self.failures.lock().remove(key),
+        };
+        self.report();
+        delay
+    }
+
+    async fn reconcile(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
+        if is_managed(chart) {
+            match (chart.is_being_deleted(), self.is_permitted(chart).await?) {
+                (false, true) => return self.install(chart, config).await,
+                (false, false) => return Err(ChartError::Forbidden(chart.namespace().to_owned())),
+                (true, true) => self.uninstall(chart).await?,
+                (true, false) => {}
+            }
+        }
+        if chart.finalizers().any(|name| name == FINALIZER) {
+            let metadata = json!({"resourceVersion": chart.resource_version(), "finalizers": other_finalizers(chart)});
+            self.patch(chart, "", json!({"metadata": metadata})).await?;
+        }
+        Ok(())
+    }
+
+    /// Helm runs on a master, with its files and its network, so no smaller role would confine a chart.
+    async fn is_permitted(&self, chart: &Value) -> Result<bool, Status> {
+        if chart.namespace() == TRUSTED_NAMESPACE {
+            return Ok(true);
+        }
+        let User { name, groups } = user(chart);
+        let spec = json!({"user": name, "groups": groups, "resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}});
+        let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
+        let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews".to_owned();
+        Ok(write(&self.client, Verb::Post, path, review)
+            .await?
+            .flag(&["status", "allowed"]))
+    }
+
+    async fn install(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
+        let (release, source) = (Release::of(chart), Source::of(&chart["spec"])?);
+        let mut inputs = Inputs::gather(&self.api, chart, config).await?;
+        let current = release.current(&self.api).await?;
+        let status = current.as_ref().map(Revision::status);
+        let known = Record::of(chart, &release);
+        let is_from_k3s = known.is_none() && !chart.text(&["status", "jobName"]).is_empty();
+        let mut record = Record {
+            storage: release.collection(),
+            created: current.is_none()
+                || is_from_k3s
+                || known.as_ref().is_some_and(|known| known.created),
+            digest: inputs.digest(),
+        };
+        let applied = known.map(|known| known.digest);
+        if is_from_k3s && status == Some("deployed") {
+            self.record(
+                chart,
+                EventType::Normal,
+                "Adopted",
+                "adopted the release that k3s installed, without an upgrade".into(),
+            );
+        } else if current.is_none() || applied.as_ref() != Some(&record.digest) {
+            let helm = Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?;
+            if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
+                return Err(ChartError::Aborted);
+            }
+            if let Some(current) = &current {
+                self.prepare_upgrade(&release, current, applied.as_deref() == Some(""))
+                    .await?;
+            }
+            inputs
+                .upgrade_flags
+                .extend(apply_flags(chart, config, current.as_ref())?);
+            let digest = std::mem::take(&mut record.digest);
+            self.save(chart, &record).await?;
+            if applied.as_deref() != Some("") {
+                self.set_status(chart, "Progressing", "").await?;
+            }
+            helm.upgrade(source, &inputs).await?;
+            record.digest = digest;
+            self.record(
+                chart,
+                EventType::Normal,
+                "Deployed",
+                format!(
+                    "deployed the release in the namespace {}",
+                    release.namespace
+                ),
+            );
+            for field in JOB_FIELDS
+                .into_iter()
+                .filter(|field| !chart["spec"][field].is_null())
+            {
+                self.record(
+                    chart,
+                    EventType::Warning,
+                    "FieldIgnored",
+                    format!("spec.{field} has no effect: helm does not run in a Job"),
+                );
+            }
+        }
+        self.save(chart, &record).await?;
+        self.set_status(chart, "Deployed", "").await?;
+        Ok(())
+    }
+
+    /// Ends an operation of ours that was interrupted, and keeps the upgrade from deleting data that the chart no longer renders.
+    async fn prepare_upgrade(
+        &self,
+        release: &Release,
+        current: &Revision,
+        has_begun: bool,
+    ) -> Result<(), ChartError> {
+        match current.status() {
+            "deployed" | "failed" => {}
+            "pending-install" | "pending-upgrade" if has_begun => {
+                current.mark_failed(&self.client).await?
+            }
+            status => return Err(ChartError::Busy(status.to_owned())),
+        }
+        let deployed = release.deployed(&self.api).await?;
+        for object in deployed
+            .as_ref()
+            .unwrap_or(current)
+            .data_objects(&self.client)
+            .await?
+        {
+            let keep = json!({"metadata": {"annotations": {RESOURCE_POLICY: "keep"}}});
+            write(&self.client, Verb::Patch, object.path, keep).await?;
+        }
+        Ok(())
+    }
+
+    async fn uninstall(&self, chart: &Value) -> Result<(), ChartError> {
+        let release = Release::of(chart);
+        if !Record::of(chart, &release).is_some_and(|record| record.created) {
+            let message =
+                "nothing was uninstalled, because this HelmChart has not installed a release";
+            self.record(chart, EventType::Normal, "UninstallSkipped", message.into());
+        } else if let Some(current) = release.current(&self.api).await? {
+            if let Some(data) = current.data_objects(&self.client).await?.first() {
+                let driver = if release.driver == "secret" {
+                    ""
+                } else {
+                    "HELM_DRIVER=configmap "
+                };
+                return Err(ChartError::HeldBack {
+                    object: data.id.to_string(),
+                    reason: data.reason.text(),
+                    command: format!(
+                        "{driver}helm uninstall -n {} {}",
+                        release.namespace, release.name
+                    ),
+                });
+            }
+            Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?
+                .uninstall()
+                .await?;
+            self.record(
+                chart,
+                EventType::Normal,
+                "Uninstalled",
+                "uninstalled the release".into(),
+            );
+        }
+        Ok(())
+    }
+
+    async fn save(&self, chart: &mut Value, record: &Record) -> Result<(), Status> {
+        let text = json!(record).to_string();
+        let mut metadata =
+            json!({"uid": chart.uid(), "annotations": {RECORD: text, MANAGED_BY: MANAGER}});
+        if !chart.finalizers().any(|name| name == FINALIZER) {
+            metadata["finalizers"] = chart.finalizers().chain([FINALIZER]).collect();
+            metadata["resourceVersion"] = chart.resource_version().into();
+        } else if chart.annotation(RECORD) == Some(&text) {
+            return Ok(());
+        }
+        self.patch(chart, "", json!({"metadata": metadata})).await
+    }
+
+    /// Returns whether the status has changed.
+    async fn set_status(
+        &self,
+        chart: &mut Value,
+        reason: &str,
+        message: &str,
+    ) -> Result<bool, Status> {
+        let truth = |is_true| if is_true { "True" } else { "False" };
+        let mut status = json!({"conditions": [
+            {"type": "Ready", "status": truth(reason == "Deployed"), "reason": reason},
+            {"type": "Failed", "status": truth(reason == "Failed"), "message": message},
+        ]});
+        if chart["status"]["conditions"] == status["conditions"] {
+            return Ok(false);
+        }
+        // Until the adoption is recorded, the name of k3s' Job tells who installed the release.
+        if chart.annotation(RECORD).is_some() {
+            status["jobName"] = Value::Null;
+        }
+        self.patch(chart, "/status", json!({"status": status}))
+            .await?;
+        Ok(true)
+    }
+
+    async fn patch(
+        &self,
+        chart: &mut Value,
+        subresource: &str,
+        patch: Value,
+    ) -> Result<(), Status> {
+        let path = path("helmcharts", chart.namespace(), chart.name()) + subresource;
+        *chart = write(&self.client, Verb::Patch, path, patch).await?;
+        Ok(())
+    }
+
+    fn record(&self, chart: &Value, event_type: EventType, reason: &str, message: String) {
+        let reference = ObjectReference {
+            api_version: Some(chart.api_version().into()),
+            kind: Some(chart.kind().into()),
+            namespace: Some(chart.namespace().into()),
+            name: Some(chart.name().into()),
+            uid: Some(chart.uid().into()),
+            ..ObjectReference::default()
+        };
+        self.events
+            .record_about(reference, event_type, reason, message);
+    }
+}
+
+fn path(plural: &str, namespace: &str, name: &str) -> String {
+    format!("/apis/{GROUP}/v1/namespaces/{namespace}/{plural}/{name}")
+}
+
+fn is_managed(chart: &Value) -> bool {
+    !chart.is_null()
+        && chart.annotation(UNMANAGED).is_none()
+        && chart
+            .annotation(MANAGED_BY)
+            .is_none_or(|name| name == MANAGER)
+}
+
+fn other_finalizers(chart: &Value) -> Value {
+    chart
+        .finalizers()
+        .filter(|name| *name != FINALIZER)
+        .collect()
+}
+
+/// The name is that of the service account which k3s binds to cluster-admin, so an imported HelmChart keeps its permissions.
+fn user(chart: &Value) -> User {
+    let namespace = chart.namespace();
+    let mut groups = vec![
+        format!("xebec:helm:{namespace}"),
+        "system:authenticated".into(),
+    ];
+    groups.extend((namespace == TRUSTED_NAMESPACE).then(|| "system:masters".into()));
+    User {
+        name: format!("system:serviceaccount:{namespace}:helm-{}", chart.name()),
+        groups,
+    }
+}
+
+/// A field in which the HelmChartConfig overrides the HelmChart.
+fn setting<'a>(chart: &'a Value, config: &'a Value, field: &str) -> &'a Value {
+    config["spec"].get(field).unwrap_or(&chart["spec"][field])
+}
+
+/// Only Helm 4 has these flags, and it refuses `--force-conflicts` without server-side apply.
+fn apply_flags(
+    chart: &Value,
+    config: &Value,
+    current: Option<&Revision>,
+) -> Result<Vec<String>, ChartError> {
+    let chosen = setting(chart, config, "serverSide")
+        .as_str()
+        .filter(|word| *word != "auto");
+    let is_server_side = match (chosen, current) {
+        (Some(word), _) => word == "true",
+        (None, Some(current)) => current.content()?["apply_method"] == "ssa",
+        (None, None) => true,
+    };
+    let force = (is_server_side && setting(chart, config, "forceConflicts") == true)
+        .then(|| "--force-conflicts".to_owned());
+    Ok(chosen
+        .map(|word| format!("--server-side={word}"))
+        .into_iter()
+        .chain(force)
+        .collect())
+}

@@ -1,0 +1,128 @@
+//! The CustomResourceDefinitions of `HelmChart` and `HelmChartConfig`, with the fields that k3s gives them.
+
+use api_client::{Client, Verb};
+use api_machinery::Status;
+use serde_json::{Map, Value, json};
+
+use super::{GROUP, write};
+use crate::objects::{Api, CRD};
+
+pub const PLURALS: [&str; 2] = ["helmcharts", "helmchartconfigs"];
+const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const CONDITIONS: &str =
+    "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
+
+/// Creates those that are missing. One that came from k3s stays as it is, unless it is too old to hold conditions.
+pub async fn ensure(client: &Client) -> Result<(), Status> {
+    let api = Api::new(client.clone());
+    for (plural, wanted) in PLURALS.into_iter().zip([chart(), config()]) {
+        let path = format!("{PATH}/{plural}.{GROUP}");
+        let live = api.get_json(&path).await?;
+        if live.is_null() {
+            write(client, Verb::Post, PATH.into(), wanted).await?;
+        } else if wanted.pointer(CONDITIONS).is_some() && live.pointer(CONDITIONS).is_none() {
+            write(client, Verb::Patch, path, wanted).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Each row has the names of several fields, and their schema.
+fn object(rows: &[(&str, Value)]) -> Value {
+    let fields = rows.iter().flat_map(|(names, schema)| {
+        names
+            .split(' ')
+            .map(|name| (name.to_owned(), schema.clone()))
+    });
+    json!({"type": "object", "properties": Map::from_iter(fields)})
+}
+
+fn typed(name: &str) -> Value {
+    json!({"type": name})
+}
+
+fn array(items: Value) -> Value {
+    json!({"type": "array", "items": items})
+}
+
+fn one_of(words: &[&str]) -> Value {
+    json!({"type": "string", "enum": words})
+}
+
+fn common_fields() -> Vec<(&'static str, Value)> {
+    let secret = object(&[
+        ("name", typed("string")),
+        ("keys", array(typed("string"))),
+        ("ignoreUpdates", typed("boolean")),
+    ]);
+    vec![
+        (
+            "values",
+            json!({"x-kubernetes-preserve-unknown-fields": true}),
+        ),
+        ("valuesContent", typed("string")),
+        ("valuesSecrets", array(secret)),
+        ("failurePolicy", one_of(&["abort", "reinstall", "retry"])),
+        ("serverSide", one_of(&["true", "false", "auto"])),
+        ("forceConflicts", typed("boolean")),
+    ]
+}
+
+fn chart() -> Value {
+    let mut spec = common_fields();
+    spec.extend([
+        ("targetNamespace chart version repo repoCA chartContent timeout helmVersion jobImage", typed("string")),
+        ("createNamespace bootstrap takeOwnership authPassCredentials insecureSkipTLSVerify plainHTTP", typed("boolean")),
+        ("repoCAConfigMap authSecret dockerRegistrySecret", object(&[("name", typed("string"))])),
+        ("podSecurityContext securityContext", json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})),
+        ("set", json!({"type": "object", "additionalProperties": {"x-kubernetes-int-or-string": true}})),
+        ("backOffLimit", typed("integer")),
+        ("driver", one_of(&["secret", "configmap"])),
+    ]);
+    let condition = object(&[("type status reason message", typed("string"))]);
+    let status = object(&[
+        ("jobName", typed("string")),
+        ("conditions", array(condition)),
+    ]);
+    let columns = [
+        ("Chart", ".spec.chart"),
+        ("Version", ".spec.version"),
+        ("TargetNamespace", ".spec.targetNamespace"),
+        ("Ready", ".status.conditions[?(@.type=='Ready')].status"),
+        ("Failed", ".status.conditions[?(@.type=='Failed')].status"),
+    ];
+    let mut crd = definition(
+        "HelmChart",
+        "hc",
+        object(&[("spec", object(&spec)), ("status", status)]),
+    );
+    let version = &mut crd["spec"]["versions"][0];
+    version["subresources"] = json!({"status": {}});
+    version["additionalPrinterColumns"] = Value::from_iter(
+        columns.map(|(name, path)| json!({"name": name, "type": "string", "jsonPath": path})),
+    );
+    crd
+}
+
+fn config() -> Value {
+    definition(
+        "HelmChartConfig",
+        "hcc",
+        object(&[("spec", object(&common_fields()))]),
+    )
+}
+
+fn definition(kind: &str, short_name: &str, schema: Value) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": CRD,
+        "metadata": {"name": format!("{plural}.{GROUP}")},
+        "spec": {
+            "group": GROUP,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural, "shortNames": [short_name]},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+        },
+    })
+}

@@ -1,0 +1,64 @@
+//! Why a HelmChart is not in effect.
+
+use api_machinery::Status;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ChartError {
+    #[error("{}", .0.message)]
+    Api(Status),
+    #[error("cannot run helm: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("the program helm is not installed on the leading master; install it on every master")]
+    NoProgram,
+    #[error(
+        "a chart is installed with the permissions of cluster-admin, which the namespace {0} has not been given; move the HelmChart to \
+         kube-system and set spec.targetNamespace, or trust everyone who can write HelmCharts here: `kubectl create clusterrolebinding \
+         xebec:helm:{0} --clusterrole cluster-admin --group xebec:helm:{0}`"
+    )]
+    Forbidden(String),
+    #[error("spec.{0}: {1}")]
+    Invalid(&'static str, &'static str),
+    #[error("spec.{0}: {1} does not exist")]
+    Missing(&'static str, String),
+    #[error("the values are larger than {0} MiB, or have more than {1} sources")]
+    TooLarge(usize, usize),
+    #[error("helm failed: {0}")]
+    Helm(String),
+    #[error("helm did not end within {0} s; raise spec.timeout")]
+    Timeout(u64),
+    #[error("the record {0} of the release cannot be read; delete it")]
+    Damaged(String),
+    #[error(
+        "another helm command has left the release in the state {0}; if it has ended, run `helm rollback` or `helm uninstall`"
+    )]
+    Busy(String),
+    #[error(
+        "the release has failed, and spec.failurePolicy is abort; see `helm history`, and run `helm rollback` or `helm uninstall`"
+    )]
+    Aborted,
+    #[error(
+        "the release was not uninstalled because of {object}: {reason}; to delete it all the same, run `{command}`"
+    )]
+    HeldBack {
+        object: String,
+        reason: &'static str,
+        command: String,
+    },
+}
+
+impl From<Status> for ChartError {
+    fn from(status: Status) -> Self {
+        Self::Api(status)
+    }
+}
+
+impl ChartError {
+    /// The text for Events and health checks, which go into bug reports. Helm and webhooks may quote a chart's values.
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Helm(_) => "helm failed; the condition Failed has its message".into(),
+            Self::Api(status) => format!("a request to the API failed with status {}", status.code),
+            other => other.to_string(),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Runs `helm` in an empty home directory, with limits on its time and memory. It does not outlive its caller.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use api_client::User;
+use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::Command;
+
+use super::HelmConfig;
+use super::error::ChartError;
+use super::inputs::{Inputs, REGISTRY_CONFIG, Source};
+use super::release::Release;
+
+pub const NAME: &str = "helm";
+const MAX_MEMORY_BYTES: u64 = 2 << 30;
+/// The size of the largest file that Helm may download.
+const MAX_FILE_BYTES: u64 = 256 << 20;
+/// So much of the end of Helm's error output is kept.
+const MAX_MESSAGE_BYTES: usize = 2000;
+/// The time for downloads and requests, besides that for the hooks before and after.
+const EXTRA_TIME: Duration = Duration::from_secs(120);
+const INHERITED: [&str; 7] = [
+    "PATH",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
+
+/// Removes the home directories that a killed master has left; they hold values and credentials.
+pub fn remove_leftovers(config: &HelmConfig) {
+    let _ = std::fs::remove_dir_all(config.directory.join(NAME));
+}
+
+/// Helm, set up for one release.
+pub struct Helm<'a> {
+    config: &'a HelmConfig,
+    release: &'a Release,
+    /// The user whom Helm impersonates.
+    user: User,
+    timeout: Duration,
+    program: PathBuf,
+    home: tempfile::TempDir,
+}
+
+impl<'a> Helm<'a> {
+    pub fn new(
+        config: &'a HelmConfig,
+        release: &'a Release,
+        user: User,
+        timeout: Duration,
+    ) -> Result<Self, ChartError> {
+        let program =
+            std::path::absolute((config.find_program)(NAME).ok_or(ChartError::NoProgram)?)?;
+        let homes = config.directory.join(NAME);
+        atomic_file::private_folder(&homes).map_err(io::Error::other)?;
+        let home = tempfile::tempdir_in(homes)?;
+        Ok(Self {
+            config,
+            release,
+            user,
+            timeout,
+            program,
+            home,
+        })
+    }
+
+    pub async fn upgrade(&self, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
+        for (name, content) in &inputs.files {
+            tokio::fs::write(self.home.path().join(name), content).await?;
+        }
+        let chart: PathBuf = match source {
+            Source::Url(url) => url.into(),
+            Source::Archive(bytes) => {
+                let file = self.home.path().join("chart.tgz");
+                tokio::fs::write(&file, bytes).await?;
+                file
+            }
+            Source::Static(name) => match self.config.directory.join("static").join(name) {
+                file if file.is_file() => file,
+                file => {
+                    return Err(ChartError::Missing(
+                        "chart",
+                        format!("{} on the leading master", file.display()),
+                    ));
+                }
+            },
+            Source::Repository { url, chart } => {
+                let mut add = self.command();
+                add.args(["repo", "add"])
+                    .args(&inputs.tls_flags)
+                    .args(&inputs.repository_flags);
+                add.args(["--", "repository", &url]);
+                self.run(add, &inputs.password).await?;
+                format!("repository/{chart}").into()
+            }
+        };
+        let mut upgrade = self.command();
+        // Without --reset-values, Helm would keep the old values when the last of them is removed.
+        upgrade.args([
+            "upgrade",
+            "--install",
+            "--reset-values",
+            &self.timeout_flag(),
+        ]);
+        upgrade.args(&inputs.tls_flags).args(&inputs.upgrade_flags);
+        upgrade.args(["--", &self.release.name]).arg(chart);
+        self.run(upgrade, &[]).await
+    }
+
+    pub async fn uninstall(&self) -> Result<(), ChartError> {
+        let mut uninstall = self.command();
+        uninstall.args(["uninstall", &self.timeout_flag(), "--", &self.release.name]);
+        self.run(uninstall, &[]).await
+    }
+
+    fn timeout_flag(&self) -> String {
+        format!("--timeout={}s", self.timeout.as_secs())
+    }
+
+    fn command(&self) -> Command {
+        let (mut command, home, api) = (
+            Command::new(&self.program),
+            self.home.path(),
+            self.config.api,
+        );
+        let no_proxy = std::env::var("NO_PROXY")
+            .or_else(|_| std::env::var("no_proxy"))
+            .unwrap_or_default();
+        command
+            .current_dir(home)
+            .env_clear()
+            .envs(
+                INHERITED
+                    .into_iter()
+                    .filter_map(|name| Some((name, std::env::var_os(name)?))),
+            )
+            .env(
+                "NO_PROXY",
+                if no_proxy == "*" {
+                    no_proxy
+                } else {
+                    format!("{api},{no_proxy}")
+                },
+            )
+            .envs([("HOME", home), ("TMPDIR", home)])
+            .env("KUBECONFIG", &self.config.kubeconfig)
+            .env("HELM_KUBEAPISERVER", format!("https://{api}"))
+            .env("HELM_KUBETLS_SERVER_NAME", "kubernetes")
+            .env("HELM_KUBEASUSER", &self.user.name)
+            .env("HELM_KUBEASGROUPS", self.user.groups.join(","))
+            .env("HELM_NAMESPACE", &self.release.namespace)
+            .env("HELM_DRIVER", self.release.driver)
+            .env("HELM_REGISTRY_CONFIG", home.join(REGISTRY_CONFIG))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
+        // SAFETY: between fork and exec, `limit_itself` only makes system calls. It neither allocates nor takes a lock.
+        #[allow(unsafe_code)]
+        unsafe {
+            command.pre_exec(limit_itself);
+        }
+        command
+    }
+
+    async fn run(&self, mut command: Command, input: &[u8]) -> Result<(), ChartError> {
+        let mut child = command.spawn()?;
+        // It has inherited the master's protection from the OOM killer.
+        if let Some(pid) = child.id() {
+            let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
+        }
+        let ended = async {
+            if let Some(mut stdin) = child.stdin.take() {
+                // If Helm has ended early, its message says why.
+                let _ = stdin.write_all(input).await;
+            }
+            let (mut stderr, mut tail) = (child.stderr.take().expect("it is piped"), Vec::new());
+            while stderr.read_buf(&mut tail).await? > 0 {
+                tail.drain(..tail.len().saturating_sub(MAX_MESSAGE_BYTES));
+            }
+            match child.wait().await? {
+                status if status.success() => Ok(()),
+                status => Err(ChartError::Helm(format!(
+                    "{} ({status})",
+                    String::from_utf8_lossy(&tail).trim()
+                ))),
+            }
+        };
+        let limit = 2 * self.timeout + EXTRA_TIME;
+        tokio::time::timeout(limit, ended)
+            .await
+            .unwrap_or(Err(ChartError::Timeout(limit.as_secs())))
+    }
+}
+
+fn limit_itself() -> io::Result<()> {
+    for (resource, bytes) in [
+        (Resource::Data, MAX_MEMORY_BYTES),
+        (Resource::Fsize, MAX_FILE_BYTES),
+    ] {
+        // This fails only if the limit is lower already.
+        let _ = setrlimit(
+            resource,
+            Rlimit {
+                current: Some(bytes),
+                maximum: Some(bytes),
+            },
+        );
+    }
+    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+}

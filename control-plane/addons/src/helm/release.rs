@@ -1,0 +1,179 @@
+//! A release as Helm stores it: one Secret or ConfigMap for each revision, with JSON in gzip in base64.
+
+use std::io::Read;
+
+use api_client::{Client, Verb, escape};
+use api_machinery::{ObjectExt, ObjectMutExt};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use flate2::Compression;
+use flate2::read::{GzDecoder, GzEncoder};
+use serde_json::{Value, json};
+
+use super::error::ChartError;
+use super::write;
+use crate::held::Reason;
+use crate::manifest::{self, MAX_BYTES};
+use crate::objects::{Api, ObjectId};
+use crate::prune::Pruner;
+
+/// With the value `keep`, Helm does not delete an object. An upgrade reads it from the object, `helm uninstall` from the manifest.
+pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
+/// Helm keeps ten revisions by default, and any number on request.
+const MAX_REVISIONS: usize = 1000;
+const PAGE: usize = 10;
+
+/// Where the release of a HelmChart is stored.
+pub struct Release {
+    pub name: String,
+    pub namespace: String,
+    pub driver: &'static str,
+}
+
+/// The Secret or ConfigMap of one revision.
+pub struct Revision {
+    path: String,
+    is_secret: bool,
+    object: Value,
+}
+
+/// An object of a release whose deletion may lose data.
+pub struct DataObject {
+    pub id: ObjectId,
+    pub path: String,
+    pub reason: Reason,
+}
+
+impl Release {
+    pub fn of(chart: &Value) -> Self {
+        let target = Some(chart.text(&["spec", "targetNamespace"])).filter(|name| !name.is_empty());
+        Self {
+            name: chart.name().to_owned(),
+            namespace: target.unwrap_or(chart.namespace()).to_owned(),
+            driver: if chart["spec"]["driver"] == "configmap" {
+                "configmap"
+            } else {
+                "secret"
+            },
+        }
+    }
+
+    pub fn collection(&self) -> String {
+        format!(
+            "/api/v1/namespaces/{}/{}s",
+            escape(&self.namespace),
+            self.driver
+        )
+    }
+
+    /// The newest revision that a later one has not replaced.
+    pub async fn current(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
+        self.newest(api, "status notin (superseded,uninstalled)")
+            .await
+    }
+
+    pub async fn deployed(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
+        self.newest(api, "status=deployed").await
+    }
+
+    async fn newest(&self, api: &Api, selector: &str) -> Result<Option<Revision>, ChartError> {
+        let selector = escape(&format!("owner=helm,name={},{selector}", self.name)).into_owned();
+        let (mut newest, mut token) = (None, String::new());
+        for _ in 0..MAX_REVISIONS / PAGE {
+            let path = format!(
+                "{}?labelSelector={selector}&limit={PAGE}&continue={token}",
+                self.collection()
+            );
+            let page = api.get_json(&path).await?;
+            let all = page.list(&["items"]).iter().chain(&newest);
+            newest = all
+                .max_by_key(|object| object.label("version")?.parse::<u64>().ok())
+                .cloned();
+            token = escape(page.text(&["metadata", "continue"])).into_owned();
+            if token.is_empty() {
+                break;
+            }
+        }
+        Ok(newest.map(|object: Value| Revision {
+            path: format!("{}/{}", self.collection(), object.name()),
+            is_secret: self.driver == "secret",
+            object,
+        }))
+    }
+}
+
+impl Revision {
+    pub fn status(&self) -> &str {
+        self.object.label("status").unwrap_or_default()
+    }
+
+    fn damaged(&self) -> ChartError {
+        ChartError::Damaged(self.object.name().to_owned())
+    }
+
+    pub fn content(&self) -> Result<Value, ChartError> {
+        let decode = || {
+            let mut bytes = BASE64_STANDARD
+                .decode(self.object.text(&["data", "release"]))
+                .ok()?;
+            if self.is_secret {
+                bytes = BASE64_STANDARD.decode(bytes).ok()?;
+            }
+            let mut json = Vec::new();
+            GzDecoder::new(&*bytes)
+                .take(MAX_BYTES)
+                .read_to_end(&mut json)
+                .ok()?;
+            serde_json::from_slice(&json)
+                .ok()
+                .filter(|content: &Value| content["info"].is_object())
+        };
+        decode().ok_or_else(|| self.damaged())
+    }
+
+    /// Helm refuses to upgrade a release whose last operation never ended, and has no command that ends it.
+    pub async fn mark_failed(&self, client: &Client) -> Result<(), ChartError> {
+        let (mut content, mut compressed) = (self.content()?, Vec::new());
+        content.set(&["info", "status"], "failed");
+        content.set(&["info", "description"], "helm was interrupted");
+        GzEncoder::new(content.to_string().as_bytes(), Compression::default())
+            .read_to_end(&mut compressed)?;
+        let mut text = BASE64_STANDARD.encode(compressed);
+        if self.is_secret {
+            text = BASE64_STANDARD.encode(text);
+        }
+        let metadata = json!({"resourceVersion": self.object.resource_version(), "labels": {"status": "failed"}});
+        write(
+            client,
+            Verb::Patch,
+            self.path.clone(),
+            json!({"metadata": metadata, "data": {"release": text}}),
+        )
+        .await?;
+        Ok(())
+    }
+
+    /// Those that exist, and that the chart itself does not protect.
+    pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
+        let objects =
+            manifest::rendered(self.content()?.text(&["manifest"])).map_err(|_| self.damaged())?;
+        let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
+        let mut pruner = Pruner::new(&mut api);
+        for object in objects {
+            let mut id = ObjectId::of(&object);
+            if id.namespace.is_empty() {
+                id.namespace = self.object.namespace().to_owned();
+            }
+            if object.annotation(RESOURCE_POLICY) != Some("keep")
+                && let Some((path, live)) = pruner.api.find(&id).await?
+                && let Some(reason) = pruner.risk_to_data(&id, &live).await?
+            {
+                found.push(DataObject {
+                    id: ObjectId::of(&live),
+                    path,
+                    reason,
+                });
+            }
+        }
+        Ok(found)
+    }
+}
