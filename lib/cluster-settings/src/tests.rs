@@ -62,7 +62,7 @@ fn wrong_settings_are_refused_by_their_flag() {
         ("cluster-dns=10.43.0.10,fd43::a", "--cluster-dns: fd43::a is not inside"),
         ("cluster-dns=10.43.0.1", "--cluster-dns: 10.43.0.1 is the network, broadcast or API"),
         ("cluster-dns=10.43.255.255", "--cluster-dns: 10.43.255.255 is the network"),
-        ("service-node-port-range=0-9", "--service-node-port-range: \"0-9\" is not"),
+        ("service-node-port-range=0-0", "--service-node-port-range: \"0-0\" is not"),
         ("service-node-port-range=9-8", "--service-node-port-range: \"9-8\" is not"),
         ("service-node-port-range=65535+1", "--service-node-port-range: "),
         ("network-backend=host-gw", "--network-backend: \"host-gw\" is not one of"),

@@ -85,7 +85,9 @@ fn ports(text: &str) -> Option<RangeInclusive<u16>> {
         true => first.checked_add(second)?,
         false => second,
     };
-    (0 < first && first <= last).then_some(first..=last)
+    // Kubernetes accepts a range from 0, which is no port.
+    let first = first.max(1);
+    (first <= last).then_some(first..=last)
 }
 
 /// All addresses of a CIDR, `FIRST-LAST`, or one address.
