@@ -2,20 +2,48 @@
 //!
 //! Upstream: `cmd/kubeadm/app/phases/addons/dns`.
 
-use api_client::{Client, DeleteOptions, Patch};
-use api_machinery::Status;
+use std::time::Duration;
+
+use api_client::{Client, DeleteOptions, Patch, RawEvent};
+use api_machinery::{PartialObject, Status};
 use cluster_settings::ClusterSettings;
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 
+use crate::config::ControlPlaneConfig;
+
+const RETRY: Duration = Duration::from_secs(5);
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
 /// Keeps other service proxies from rejecting the address, which has no endpoints.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const OWN_PROXY: &str = "xebec-dns";
 const DUAL_STACK: &str = "RequireDualStack";
+
+/// Runs [`ensure`] after each edit of the Service: when it loses its selector, another proxy must stop sending queries to its last
+/// endpoints. A deleted Service is not created again here, since its replacement may be about to come.
+pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
+    let Ok(mut events) = client.backend().watch("", "services") else {
+        return;
+    };
+    while let Some(event) = events.next().await {
+        let RawEvent::Applied { json } = event else {
+            continue;
+        };
+        let is_it = PartialObject::from_json(&json).is_ok_and(|service| {
+            (&*service.metadata.namespace, &*service.metadata.name) == (NAMESPACE, NAME)
+        });
+        if is_it && config.settings().dns && !config.settings().service_proxy {
+            while let Err(status) = ensure(client, &config.settings()).await {
+                tracing::warn!(%status, "failed to label the Service kube-system/kube-dns; retrying");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
 
 /// Makes the Service, gives it the second family, or removes it with `--disable coredns`. It has no selector: no pod is behind it.
 /// One with a selector, or with other labels or ports, is the user's, and is left alone.

@@ -30,7 +30,7 @@ use crate::leader_threads::LeaderThreads;
 use crate::network_policies::{self, NetworkPolicies};
 use crate::rotation::{self, Rotation};
 use crate::scrape_targets::ScrapeTargets;
-use crate::{api_services, kubeadm, local_storage, own_node, published_settings};
+use crate::{api_services, cluster_dns, kubeadm, local_storage, own_node, published_settings};
 
 /// The wait before the first objects are tried again.
 const FIRST_OBJECTS_RETRY: Duration = Duration::from_secs(1);
@@ -115,6 +115,11 @@ async fn maintain(
         check("network-policy-watch").keep_running(stop.clone(), || {
             policies.run(backend.clone(), reader.clone()).boxed()
         }),
+        check("dns-service")
+            .keep_running(stop.clone(), || cluster_dns::follow(admin, config).boxed()),
+        check("local-path-class")
+            .keep_running(stop.clone(), || local_storage::serve_local_path(admin)
+                .boxed()),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
             keep_objects(admin.clone(), backend.clone(), name, config.local_storage).boxed()

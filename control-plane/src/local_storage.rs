@@ -1,17 +1,20 @@
 //! The StorageClass `local` and its CSIDriver: with them a claim gets a disk on a new cluster without anything being installed.
 //!
 //! Both are made together once. From then on they are the administrator's: what was changed stays so, and a class that was deleted does
-//! not come back while the driver is there.
+//! not come back while the driver is there. The class `local-path` is a copy of `local` for manifests that were written for k3s.
 
 use std::time::Duration;
 
 use api_client::storage::{IS_DEFAULT_CLASS, WAIT_FOR_FIRST_CONSUMER, is_default_class};
-use api_client::{Client, Kind};
-use api_machinery::Status;
+use api_client::{Client, Kind, RawEvent};
+use api_machinery::{ObjectExt, Status, parse_stored};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const CLASS: &str = "local";
+const K3S_CLASS: &str = "local-path";
 const DRIVER: &str = "local.xebec.io";
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -21,6 +24,71 @@ pub async fn keep(client: &Client, is_wanted: bool) {
         tracing::warn!(%status, "failed to reconcile the StorageClass {CLASS}; retrying");
         tokio::time::sleep(RETRY).await;
     }
+}
+
+/// Creates the class `local-path` when a claim waits for it. If it always existed, its provisioner, which cannot be changed, would
+/// keep people from installing Rancher's. Ends only if claims cannot be watched.
+pub async fn serve_local_path(client: &Client) {
+    let watch = |group, plural| client.backend().watch(group, plural);
+    let Ok(mut drivers) = watch("storage.k8s.io", "csidrivers") else {
+        return;
+    };
+    // On a new cluster, the first claim may come before the class that is copied.
+    while drivers
+        .next()
+        .await
+        .is_some_and(|event| applied(event).name() != DRIVER)
+    {}
+    drop(drivers);
+    let Ok(mut claims) = watch("", "persistentvolumeclaims") else {
+        return;
+    };
+    while let Some(claim) = claims.next().await.map(applied) {
+        if claim["spec"]["storageClassName"] == K3S_CLASS
+            && claim.text(&["spec", "volumeName"]).is_empty()
+        {
+            while let Err(status) = copy_class(client).await {
+                tracing::warn!(%status, "failed to create the StorageClass {K3S_CLASS}; retrying");
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+}
+
+/// Null unless an object was created or changed.
+fn applied(event: RawEvent) -> serde_json::Value {
+    match event {
+        RawEvent::Applied { json } => parse_stored(&json).unwrap_or_default(),
+        _ => serde_json::Value::Null,
+    }
+}
+
+async fn copy_class(client: &Client) -> Result<(), Status> {
+    let original = client.list_one::<StorageClass>(None, CLASS).await?;
+    let copy = client.list_one::<StorageClass>(None, K3S_CLASS).await?;
+    let (Some(original), None) = (original.filter(|class| class.provisioner == DRIVER), copy)
+    else {
+        return Ok(());
+    };
+    // A second name would let a tenant get around a quota on the first.
+    let quotas = client.list::<ResourceQuota>(None).await?;
+    let prefix = format!("{CLASS}.storageclass.");
+    if quotas
+        .into_iter()
+        .filter_map(|quota| quota.spec?.hard)
+        .flatten()
+        .any(|(resource, _)| resource.starts_with(&prefix))
+    {
+        return Ok(());
+    }
+    create(
+        client,
+        &StorageClass {
+            metadata: named(K3S_CLASS),
+            ..original
+        },
+    )
+    .await
 }
 
 /// Makes both where the driver is missing, or removes both if they are not wanted. Volumes that are there go on either way.
@@ -53,10 +121,14 @@ async fn create<K: Kind>(client: &Client, object: &K) -> Result<(), Status> {
 }
 
 async fn remove(client: &Client) -> Result<(), Status> {
-    match client.get::<StorageClass>(None, CLASS).await {
-        Ok(class) if class.provisioner == DRIVER => delete::<StorageClass>(client, CLASS).await?,
-        Err(status) if !status.is_not_found() => return Err(status),
-        _ => {}
+    for name in [CLASS, K3S_CLASS] {
+        match client.get::<StorageClass>(None, name).await {
+            Ok(class) if class.provisioner == DRIVER => {
+                delete::<StorageClass>(client, name).await?
+            }
+            Err(status) if !status.is_not_found() => return Err(status),
+            _ => {}
+        }
     }
     delete::<CSIDriver>(client, DRIVER).await
 }
