@@ -1,6 +1,6 @@
 //! The add-ons of k3s and kubeadm that Xebec has built in or lacks, and how their objects are recognized.
 
-use api_machinery::ObjectExt;
+use api_machinery::{ObjectExt, is_mirror};
 use serde_json::Value;
 
 /// One paragraph of the report.
@@ -28,14 +28,11 @@ const fn lacking(name: &'static str, advice: &'static str) -> Component {
     }
 }
 
-static COREDNS: Component = replaced(
-    "CoreDNS",
-    "Runs on. When all nodes run Xebec, remove the selector of the Service kube-dns, and delete it.",
-);
-static KUBE_PROXY: Component = replaced(
-    "kube-proxy",
-    "Runs on. When all nodes run Xebec, delete it, and drop --disable-kube-proxy.",
-);
+const RETIRED_LATER: &str =
+    "It keeps running. When all nodes run Xebec, `xebec migrate addons` retires it.";
+
+static COREDNS: Component = replaced("CoreDNS", RETIRED_LATER);
+static KUBE_PROXY: Component = replaced("kube-proxy", RETIRED_LATER);
 static FLANNEL: Component = replaced(
     "flannel",
     "Runs on. When all nodes run Xebec, delete it, set --network-backend=auto, and reboot the nodes.",
@@ -46,23 +43,21 @@ static K3S_NETWORK: Component = replaced(
 );
 static SERVICE_LB: Component = replaced(
     "ServiceLB",
-    "Xebec serves LoadBalancer Services without pods. When all nodes run Xebec, delete these.",
+    "Xebec serves LoadBalancer Services without pods. `xebec migrate addons` deletes these.",
 );
-static METRICS_SERVER: Component = replaced(
-    "metrics-server",
-    "Runs on. Xebec serves metrics.k8s.io once you delete it and its APIService.",
-);
-static LOCAL_PATH: Component = replaced(
-    "local-path",
-    "Runs on. For new claims there is also the StorageClass `local`, which enforces sizes.",
-);
+static METRICS_SERVER: Component = replaced("metrics-server", RETIRED_LATER);
+static LOCAL_PATH: Component = replaced("local-path", RETIRED_LATER);
 static LOCAL_PATH_DATA: Component = replaced(
     "local-path's data",
     "Stay in use where they are, and are not copied. k3s-uninstall.sh DELETES /var/lib/rancher/k3s.",
 );
-static HELM_CHARTS: Component = lacking(
+static HELM_CHARTS: Component = replaced(
     "HelmCharts",
-    "Their releases run on, but changes to these objects have no effect: use helm.",
+    "Xebec adopts their releases as they are. To apply later changes, it needs the program helm on every master.",
+);
+static STATIC_PODS: Component = lacking(
+    "Static pods",
+    "Leave their manifests in place: `xebec migrate node` copies them. --api-vip can replace kube-vip later.",
 );
 static VOLUMES: Component = lacking(
     "In-tree cloud volumes",
@@ -93,6 +88,9 @@ pub fn find(resource: &str, object: &Value) -> Option<(&'static Component, Strin
             if has("k3s.io/node-args") && has("flannel.alpha.coreos.com/backend-type") =>
         {
             &K3S_NETWORK
+        }
+        ("pods", ..) if is_mirror(object) && object.label("tier") != Some("control-plane") => {
+            &STATIC_PODS
         }
         ("helmcharts.helm.cattle.io", ..) => &HELM_CHARTS,
         ("persistentvolumes", ..)

@@ -30,6 +30,8 @@ const K3S_FINALIZERS: [&str; 4] = [
     "wrangler.cattle.io/managed-etcd-snapshots-controller",
     "wrangler.cattle.io/on-helm-chart-remove",
 ];
+/// Names the controller that is in charge of a HelmChart.
+const HELM_MANAGER: &str = "helmcharts.cattle.io/managed-by";
 
 /// Why a value cannot be imported.
 #[derive(Debug, thiserror::Error)]
@@ -165,6 +167,11 @@ impl Converter {
                 };
                 self.served_by_k3s
                     .extend(label("svcnamespace").zip(label("svcname")));
+            }
+            "helmcharts.helm.cattle.io"
+                if object.annotation(HELM_MANAGER) == Some("helm-controller") =>
+            {
+                object.set(&["metadata", "annotations", HELM_MANAGER], "xebec");
             }
             "ipaddresses" => drop(self.addresses.insert(key.clone())),
             _ => {}

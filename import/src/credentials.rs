@@ -30,12 +30,20 @@ pub struct Credentials {
     pub files: Vec<(&'static str, String)>,
     pub(crate) is_k3s: bool,
     /// Those of the old API server's certificate.
-    pub(crate) names: BTreeSet<String>,
+    names: BTreeSet<String>,
     /// Service-account keys that were trusted, and are no longer.
     pub(crate) dropped_keys: usize,
 }
 
 impl Credentials {
+    /// The names in the old API server's certificate, without those that every cluster has.
+    pub fn tls_sans(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().map(String::as_str).filter(|name| {
+            !["kubernetes", "localhost", "127.0.0.1", "::1"].contains(name)
+                && !name.starts_with("kubernetes.default")
+        })
+    }
+
     pub fn read(dir: &Path) -> Result<Self, CredentialsError> {
         let is_k3s = dir.join("client-ca.crt").exists();
         let [ca, front_proxy, token_key, serving] = match is_k3s {

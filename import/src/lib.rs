@@ -20,6 +20,6 @@ pub use convert::{ConvertError, Converter};
 pub use credentials::{Credentials, CredentialsError};
 pub use encryption::{EncryptionConfig, EncryptionError};
 pub use kine::{Kine, KineError};
-pub use report::Report;
+pub use report::{K3S_SYSCTLS, Report};
 pub use settings::SettingsError;
 pub use survey::{Survey, SurveyError};

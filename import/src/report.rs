@@ -7,6 +7,8 @@ use cluster_settings::{ClusterSettings, Values, joined};
 use crate::survey::Counts;
 use crate::{Credentials, Survey};
 
+/// k3s lets pods set these, unless its ServiceLB is turned off.
+pub const K3S_SYSCTLS: &str = "net.ipv4.ip_forward,net.ipv6.conf.all.forwarding";
 /// Names that are shown for one component.
 const EXAMPLES: usize = 5;
 /// How the flags of kube-apiserver begin that decide who gets in, and what is admitted and logged.
@@ -37,11 +39,7 @@ impl Report<'_> {
             _ => format!("--{flag}={value}"),
         });
         let api = self.settings.api_address().to_string();
-        let mut names = self.credentials.names.clone();
-        names.retain(|name| {
-            !["kubernetes", "localhost", "127.0.0.1", "::1", &api].contains(&name.as_str())
-                && !name.starts_with("kubernetes.default")
-        });
+        let names = Vec::from_iter(self.credentials.tls_sans().filter(|name| *name != api));
         let names = (!names.is_empty()).then(|| format!("--tls-san={}", joined(&names)));
         let mut flags: Vec<String> = flags.chain(names).collect();
         // Without them, pods' tokens would be rejected.
@@ -50,7 +48,28 @@ impl Report<'_> {
                 flags.extend(values.split(',').map(|value| format!("--{flag}={value}")));
             }
         }
+        let sources = &self.survey.sources;
+        flags.extend(
+            sources
+                .disables("local-storage")
+                .then(|| "--disable=local-storage".into()),
+        );
+        if self.credentials.is_k3s && !sources.disables("servicelb") {
+            flags.push(format!("--allowed-unsafe-sysctls={K3S_SYSCTLS}"));
+        }
         flags
+    }
+
+    fn node_flags(&self) -> Vec<String> {
+        let nodes = self
+            .survey
+            .sources
+            .node_flags
+            .iter()
+            .filter(|(_, names)| !names.is_empty());
+        nodes
+            .map(|(node, names)| format!("{node}: {}", joined(names).replace(',', ", ")))
+            .collect()
     }
 
     fn components(&self, is_replaced: bool) -> Vec<String> {
@@ -79,7 +98,7 @@ impl Report<'_> {
                 _ => POLICY_FLAGS.iter().any(|start| flag.starts_with(start)),
             };
             lines.extend(differs.then(|| {
-                format!("The old API server had --{flag}={value}, which is not carried over.")
+                format!("The old API server had --{flag}={value}, which `xebec migrate control-plane` translates.")
             }));
         }
         if !self.survey.no_longer_encrypted.is_empty() {
@@ -123,7 +142,14 @@ impl Display for Report<'_> {
             ("Xebec cannot serve", counted(&survey.unsupported)),
             ("Xebec replaces", self.components(true)),
             ("Warnings", self.warnings()),
-            ("Flags for each master", self.server_flags()),
+            (
+                "Settings that `xebec migrate` translates on each machine, with its registries and manifests",
+                self.node_flags(),
+            ),
+            (
+                "Flags for each master that you set up without `xebec migrate`",
+                self.server_flags(),
+            ),
         ];
         for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
             writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;

@@ -1,5 +1,7 @@
 //! The old cluster's address ranges and flags, as far as its objects tell them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api_machinery::{ObjectExt, PROTOBUF_MAGIC, is_mirror, parse_stored};
 use cluster_settings::{ClusterSettings, Invalid, Values, joined};
 use ipnet::IpNet;
@@ -25,6 +27,8 @@ pub struct Sources {
     kubeadm: Values,
     /// Of k3s servers, and of the static pods of kube-apiserver and kube-controller-manager.
     pub flags: Values,
+    /// The names of the flags that each node of k3s had. Their values may be secrets.
+    pub node_flags: BTreeMap<String, BTreeSet<String>>,
     /// From the allocators' bitmaps, which stay behind when ServiceCIDRs take over.
     service_ranges: [Option<String>; 2],
     in_effect: Values,
@@ -41,6 +45,22 @@ struct SecondField {
 
 fn texts(list: &[Value]) -> impl Iterator<Item = &str> {
     list.iter().filter_map(Value::as_str)
+}
+
+/// Of a flag such as `--kubelet-arg`, also the name in its value.
+fn flag_names(line: &[Value]) -> BTreeSet<String> {
+    let (mut words, mut names) = (texts(line), BTreeSet::new());
+    while let Some(flag) = words.find_map(|word| word.strip_prefix("--")) {
+        let mut parts = flag.split('=');
+        names.insert(match parts.next().unwrap_or_default() {
+            name if name.ends_with("-arg") => {
+                let inner = parts.next().or_else(|| words.next()?.split('=').next());
+                format!("{name} {}", inner.unwrap_or_default())
+            }
+            name => name.to_owned(),
+        });
+    }
+    names
 }
 
 fn set(values: &mut Values, flag: &str, value: &str) {
@@ -107,6 +127,10 @@ impl Sources {
                 let line = object
                     .annotation("k3s.io/node-args")
                     .and_then(|json| parse_stored(json.as_bytes()));
+                if let Some(Value::Array(line)) = &line {
+                    self.node_flags
+                        .insert(object.name().to_owned(), flag_names(line));
+                }
                 if let Some(Value::Array(line)) = line.filter(|line| line[0] == "server") {
                     self.note_flags(&line);
                 }
@@ -197,6 +221,13 @@ impl Sources {
         Ok(settings)
     }
 
+    /// Whether k3s' `--disable` names this component.
+    pub fn disables(&self, component: &str) -> bool {
+        self.flag("disable")
+            .split(',')
+            .any(|name| name.trim() == component)
+    }
+
     fn flag(&self, name: &str) -> &str {
         self.flags.get(name).map_or("", String::as_str)
     }
@@ -216,7 +247,7 @@ impl Sources {
                 (!is_k3s || self.flag(flag) == "true").to_string(),
             );
         }
-        if !is_k3s || self.flag("disable").contains("servicelb") {
+        if !is_k3s || self.disables("servicelb") {
             set(&mut values, "disable", "servicelb");
         }
         values

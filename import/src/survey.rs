@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_machinery::ObjectExt;
+use api_machinery::{ObjectExt, STORAGE_ROOT};
+use bytes::Bytes;
 use cluster_settings::{ClusterSettings, Values};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::components::{self, Component};
 use crate::settings::Sources;
@@ -50,6 +51,8 @@ pub struct Survey {
     pub(crate) components: BTreeMap<&'static Component, BTreeSet<String>>,
     pub(crate) sources: Sources,
     has_kube_system: bool,
+    has_default_class: bool,
+    has_local_class: bool,
     root_ca: Option<String>,
     /// The highest of kubelets, API servers and kubeadm's configuration.
     minor: u32,
@@ -73,6 +76,16 @@ impl Survey {
                     "kubernetesVersion: v1.",
                 );
             }
+            ("storageclasses", _, name) => {
+                self.has_local_class |= name == "local";
+                let marks = [
+                    "storageclass.kubernetes.io/is-default-class",
+                    "storageclass.beta.kubernetes.io/is-default-class",
+                ];
+                self.has_default_class |= marks
+                    .iter()
+                    .any(|mark| object.annotation(mark) == Some("true"));
+            }
             ("nodes", ..) => self.note_version(
                 object.text(&["status", "nodeInfo", "kubeletVersion"]),
                 "v1.",
@@ -91,6 +104,28 @@ impl Survey {
             .split_once(before_minor)
             .and_then(|(_, rest)| rest.split('.').next()?.parse().ok());
         self.minor = self.minor.max(minor.unwrap_or(0));
+    }
+
+    /// The key and the value of the StorageClass `local`, for a cluster without a default class. The first start would create it as
+    /// the default, and claims without a class would no longer bind to the volumes that were prepared for them.
+    pub fn local_class(&self) -> Option<(Bytes, Bytes)> {
+        if self.has_default_class || self.has_local_class || self.sources.disables("local-storage")
+        {
+            return None;
+        }
+        let class = json!({
+            "kind": "StorageClass",
+            "apiVersion": "storage.k8s.io/v1",
+            "metadata": {"name": "local", "uid": uuid::Uuid::new_v4().to_string(), "creationTimestamp": format!("{:.0}", jiff::Timestamp::now())},
+            "provisioner": "local.xebec.io",
+            "reclaimPolicy": "Delete",
+            "allowVolumeExpansion": true,
+            "volumeBindingMode": "WaitForFirstConsumer",
+        });
+        Some((
+            format!("{STORAGE_ROOT}/storageclasses/local").into(),
+            class.to_string().into(),
+        ))
     }
 
     /// Whether the source has something that Xebec cannot serve.

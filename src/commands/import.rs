@@ -15,7 +15,7 @@ use crate::masters::{self, Put};
 use progress::Progress;
 use source::Source;
 
-const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
+pub(super) const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
 
 pub fn run(args: &ImportArgs) -> Result<()> {
     let file = args.file.as_ref().map(|file| file.display().to_string());
@@ -38,7 +38,10 @@ fn import(args: &ImportArgs) -> Result<()> {
         })?;
         drop(progress);
         let (allocations, survey) = converter.finish();
-        allocations.into_iter().try_for_each(put)?;
+        allocations
+            .into_iter()
+            .chain(survey.local_class())
+            .try_for_each(put)?;
         let settings = survey.conclude(&credentials, &args.settings())?;
         let report = Report {
             survey: &survey,
@@ -62,8 +65,7 @@ fn import(args: &ImportArgs) -> Result<()> {
     let data_dir = LocalMaster::find(args.data_dir.as_deref())?.data_dir;
     masters::import(&data_dir, source.revision, &credentials.files, copy)?;
     eprintln!(
-        "The cluster is in {}. With the old control plane stopped, run `xebec install server` with these flags; add --disable-agent \
-         while a kubelet runs on this machine.",
+        "The cluster is in {}. With the old control plane stopped, run `xebec migrate control-plane` on this machine.",
         data_dir.display()
     );
     Ok(())
