@@ -19,6 +19,7 @@ mod known_flags;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod metrics;
+pub mod migrate;
 pub mod network;
 pub mod node_agent;
 pub mod node_loss;
@@ -118,6 +119,10 @@ pub enum Command {
     ///
     /// Objects keep their uids; kubeconfigs, tokens and kubelets stay valid. The source is only read. Begin with --dry-run.
     Import(Box<import::ImportArgs>),
+    /// Move this machine from k3s or kubeadm to Xebec: its settings, registries, static pods and manifests.
+    ///
+    /// Each step prints its plan, and changes nothing without --apply.
+    Migrate(migrate::MigrateArgs),
     /// Show and rotate the keys that encrypt Secrets at rest.
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
     /// Show and rotate the cluster's CA, its service-account key and the masters' certificates.

@@ -14,6 +14,7 @@ mod install;
 mod local_master;
 mod manual;
 mod member;
+mod migrate;
 mod recovery;
 mod report;
 mod secrets_encrypt;
@@ -53,6 +54,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Snapshot(args) => runtime()?.block_on(snapshot::run(args)),
         Command::Cluster(args) => runtime()?.block_on(recovery::run(args)),
         Command::Import(args) => import::run(&args),
+        Command::Migrate(args) => runtime()?.block_on(migrate::run(args)),
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),

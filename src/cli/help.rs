@@ -6,7 +6,10 @@ use super::Cli;
 
 /// Commands that are not named here are listed last.
 const GROUPS: [(&str, &str); 5] = [
-    ("Set up", "check install token upgrade import uninstall"),
+    (
+        "Set up",
+        "check install token upgrade import migrate uninstall",
+    ),
     ("Diagnose", "status ui report explain-connection ctr crictl"),
     (
         "Maintain",
@@ -59,6 +62,9 @@ xebec cluster settings --set network-backend=vxlan
 xebec cluster promote
 xebec cluster rejoin --join https://192.0.2.11:6443 --token TOKEN
 xebec import /var/lib/rancher/k3s/server/db/state.db --dry-run
+xebec migrate control-plane --apply
+xebec migrate node --token TOKEN --apply -- --max-pods 200
+xebec migrate addons coredns --apply
 xebec secrets-encrypt status
 xebec secrets-encrypt rotate-keys
 xebec certificate status

@@ -14,6 +14,7 @@ use clap::Command;
 
 use super::{boolean, subcommand};
 use crate::config_file::find;
+pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
 pub type Environment = BTreeMap<OsString, OsString>;

@@ -9,6 +9,7 @@ mod file;
 mod flags;
 mod syntax;
 mod table;
+mod translate;
 mod unsupported;
 mod values;
 
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 
 pub use flags::{KubeletFlags, list_text};
 use syntax::Syntax;
+pub use translate::translate;
 
 /// How alike two names must be for one to be suggested, as for clap's own flags.
 const SIMILAR: f64 = 0.8;

@@ -197,6 +197,16 @@ fn gather(
             "{K3S_CONFIG} has no effect unless --config names it"
         ));
     }
+    let is_of_k3s =
+        matches!(file, Some(Configuration::WithDropIns(file)) if file == Path::new(K3S_CONFIG));
+    let mut words = line
+        .arguments
+        .iter()
+        .filter_map(|word| word.to_str())
+        .chain(line.notices.iter().map(String::as_str));
+    if is_of_k3s && service == Service::SERVER && !words.any(|word| word.contains("traefik")) {
+        line.notices.push("k3s would install Traefik; a new cluster of Xebec gets it only with --ingress-controller traefik".into());
+    }
     Ok(line)
 }
 

@@ -35,6 +35,11 @@ const CHECKS: [(&str, Check); 7] = [
 
 /// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
 pub async fn report(role: &Role, all: bool) -> Result<()> {
+    report_some(role, all, |_| true).await
+}
+
+/// The same for the checks whose names count.
+pub async fn report_some(role: &Role, all: bool, counts: fn(&str) -> bool) -> Result<()> {
     let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(role))).into();
     found.push(("network", network::check(role).await));
     if let Some(url) = role.master() {
@@ -53,7 +58,7 @@ pub async fn report(role: &Role, all: bool) -> Result<()> {
         ));
     }
     let mut errors = Vec::new();
-    for (name, lacks) in found {
+    for (name, lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
         if all && lacks.is_empty() {
             println!("ok       {name}");
         }

@@ -73,7 +73,12 @@ impl Cluster {
         Self::with_node_and_programs(&[], flags)
     }
 
-    /// The same with folders whose programs the node prefers to the machine's.
+    /// A control plane that finds the programs in these folders.
+    pub fn control_plane_with_programs(programs: &[PathBuf]) -> Result<Self> {
+        Self::start_with(tempfile::tempdir()?, &WITHOUT_NODE, false, programs)
+    }
+
+    /// A master with a node, and with folders whose programs the node prefers to the machine's.
     pub fn with_node_and_programs(programs: &[PathBuf], flags: &[&str]) -> Result<Self> {
         ensure_root_in_sandbox()?;
         let flags = [&["--healthz-port=0", NO_DISK_EVICTION], flags].concat();

@@ -34,6 +34,7 @@ pub use kubectl::{Kubectl, kubectls};
 pub use machine::{Machine, ready_nodes, token, xebec};
 pub use pages::{bare, block, no_procedure_left_out, nothing_left_out};
 pub use process::Process;
+pub use sandbox::ensure_root_in_sandbox;
 pub use store_cluster::{StoreCluster, StoreMember};
 pub use wait::{eventually, eventually_async};
 pub use web::{WEB, across_nodes};

@@ -14,7 +14,7 @@ pub(crate) fn ensure_host_is_safe() -> Result<()> {
 }
 
 /// Fails unless this process may create networks and containers, and does so in a sandbox.
-pub(crate) fn ensure_root_in_sandbox() -> Result<()> {
+pub fn ensure_root_in_sandbox() -> Result<()> {
     ensure!(
         is_root(),
         "this test creates networks or containers, and needs root"

@@ -41,8 +41,12 @@ pub(super) fn read(
         add_drop_ins(folder, &mut files, notices)
             .with_context(|| format!("cannot read the directory {}", folder.display()))?;
     }
+    read_all(&files)
+}
+
+pub(super) fn read_all(files: &[PathBuf]) -> Result<Vec<Given>> {
     let mut fields = Vec::new();
-    for file in &files {
+    for file in files {
         let text = text_file::read(file)
             .with_context(|| format!("cannot read the KubeletConfiguration {}", file.display()))?;
         let document = document(&text).with_context(|| format!("in {}", file.display()))?;
@@ -54,7 +58,7 @@ pub(super) fn read(
         .collect()
 }
 
-fn add_drop_ins(
+pub(super) fn add_drop_ins(
     folder: &Path,
     files: &mut Vec<PathBuf>,
     notices: &mut Vec<Notice>,

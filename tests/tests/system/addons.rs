@@ -1,5 +1,6 @@
 //! The folder of manifests: applied, healed and pruned, also where files are broken or masters differ.
 
+mod helm;
 mod ingress;
 
 use std::fs::{self, File};

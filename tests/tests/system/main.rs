@@ -7,6 +7,7 @@ mod k3s;
 mod long;
 mod manual;
 mod masters;
+mod migrate;
 mod monitoring;
 mod network;
 mod node;

@@ -24,6 +24,7 @@ enum End {
 }
 use End::{By, ByConstant, NoMark, User, WithObject};
 
+const HELM: &str = "control-plane/addons/src/helm/chart.rs";
 const CONTROLLERS: &str = "control-plane/controllers/src";
 
 /// Finalizers without a domain: the source text does not tell them from other words.
@@ -167,6 +168,9 @@ const MARKS: &[(&str, End)] = &[
     ),
     ("failure-domain.beta.kubernetes.io/region", User),
     ("failure-domain.beta.kubernetes.io/zone", User),
+    ("helm.sh/resource-policy", WithObject),
+    ("helmcharts.cattle.io/managed-by", User),
+    ("helmcharts.helm.cattle.io/unmanaged", User),
     ("ingressclass.kubernetes.io/is-default-class", User),
     ("io.containerd.runtime.v2.task/k8s.io", NoMark),
     ("ipaddress.kubernetes.io/ip-family", WithObject),
@@ -328,6 +332,7 @@ const MARKS: &[(&str, End)] = &[
     ("pv.kubernetes.io/bound-by-controller", WithObject),
     ("pv.kubernetes.io/migrated-to", User),
     ("pv.kubernetes.io/provisioned-by", WithObject),
+    ("rancher.io/local-path", NoMark),
     ("rbac.authorization.kubernetes.io/autoupdate", User),
     ("resource.kubernetes.io/admin-access", User),
     (
@@ -408,6 +413,8 @@ const MARKS: &[(&str, End)] = &[
         "xebec.io/LoadBalancer",
         By("control-plane/controllers/src/load_balancer/status.rs"),
     ),
+    ("xebec.io/helm-release", By(HELM)),
+    ("xebec.io/helm-uninstall", By(HELM)),
     (
         "xebec.io/network-addresses",
         By("node/network/src/routes/publish.rs"),

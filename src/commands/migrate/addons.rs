@@ -1,0 +1,117 @@
+//! `xebec migrate addons`: hands the work of each old add-on over to Xebec, and only then deletes its workload.
+//!
+//! `survey` reads the cluster and lists the `actions`. The workload by which an add-on is recognized goes last, so a second run
+//! completes an interrupted one.
+
+mod actions;
+mod survey;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use api_machinery::{ObjectExt, ObjectMutExt};
+use clap::ValueEnum;
+use serde_json::{Value, json};
+
+use super::PLAN_ONLY;
+use super::plan::section;
+use crate::cli::ClusterArgs;
+use crate::cli::migrate::{MigrateArgs, OldAddon};
+use actions::Api;
+
+pub async fn run(args: &MigrateArgs, names: &[OldAddon], cluster: &ClusterArgs) -> Result<()> {
+    let api = Api(cluster.client().await?);
+    let (mut plans, mut blocked) = (Vec::new(), Vec::new());
+    for addon in OldAddon::value_variants()
+        .iter()
+        .filter(|addon| names.is_empty() || names.contains(addon))
+    {
+        let name = addon
+            .to_possible_value()
+            .expect("none is hidden")
+            .get_name()
+            .to_owned();
+        let plan = survey::plan(&api, *addon).await?;
+        let unsupported = plan
+            .unsupported
+            .iter()
+            .map(|what| format!("not supported: {what}"));
+        let lines = plan
+            .actions
+            .iter()
+            .map(ToString::to_string)
+            .chain(plan.notes.clone())
+            .chain(unsupported);
+        section(&name, &Vec::from_iter(lines));
+        blocked
+            .extend((!args.skip_unsupported && !plan.unsupported.is_empty()).then(|| name.clone()));
+        plans.extend((!plan.actions.is_empty()).then_some((name, plan)));
+    }
+    if plans.is_empty() {
+        println!("There is nothing to retire.");
+        return Ok(());
+    }
+    let nodes = api.list("/api/v1/nodes").await?;
+    let waiting = Vec::from_iter(
+        nodes
+            .iter()
+            .filter(|node| !runs_xebec(node))
+            .map(|node| node.name()),
+    );
+    ensure!(
+        waiting.is_empty(),
+        "nothing was changed, because these nodes do not run Xebec or are not Ready: {}",
+        waiting.join(", ")
+    );
+    ensure!(
+        blocked.is_empty(),
+        "nothing was changed, because Xebec does not support all settings of {}; name the other add-ons, or pass --skip-unsupported",
+        blocked.join(" and ")
+    );
+    if !args.apply {
+        println!("{PLAN_ONLY}");
+        return Ok(());
+    }
+    for (name, plan) in plans {
+        let file = format!("retired-{name}.json");
+        save(Path::new(&file), plan.objects)?;
+        for action in &plan.actions {
+            let done = action.perform(&api).await;
+            done.with_context(|| {
+                format!(
+                    "{name} is not retired yet, and this command can be run again: cannot {action}"
+                )
+            })?;
+        }
+        println!("Retired {name}; its old objects are saved in {file}.");
+    }
+    Ok(())
+}
+
+fn runs_xebec(node: &Value) -> bool {
+    let is_ready =
+        |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+    node.annotation("xebec.io/node-key").is_some()
+        && node.list(&["status", "conditions"]).iter().any(is_ready)
+}
+
+/// A file of an interrupted run stays, because it has the objects from before the first change.
+fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
+    for object in &mut objects {
+        object.remove_field(&["status"]);
+        for field in [
+            "uid",
+            "resourceVersion",
+            "managedFields",
+            "creationTimestamp",
+            "generation",
+        ] {
+            object.remove_field(&["metadata", field]);
+        }
+    }
+    if !file.exists() {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        atomic_file::write_private(&std::path::absolute(file)?, format!("{list:#}\n"))?;
+    }
+    Ok(())
+}

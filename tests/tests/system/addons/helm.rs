@@ -1,0 +1,246 @@
+//! HelmCharts with the real `helm`: values, repositories, adoption, permissions, interruptions, and data that must stay.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tests::{Cluster, Kubectl, Process, contains, eventually, free_port, from_conda, run, xebec};
+
+use super::{WAIT_TIMEOUT, folder, prints};
+
+/// Without a node, the hook never ends.
+const TEMPLATE: &str = r#"
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: "{{ .Release.Name }}"}
+data: {shown: "{{ .Release.Revision }}:{{ .Values.a }}:{{ .Values.b }}:{{ .Values.c }}"}
+{{ if .Values.fail }}{{ fail .Values.fail }}{{ end }}
+{{ range .Values.claims }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: "{{ . }}"}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi} } }
+{{ end }}
+{{ if .Values.hook }}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: hook, annotations: {helm.sh/hook: "pre-install,pre-upgrade"} }
+spec: {containers: [{name: main, image: none}]}
+{{ end }}
+"#;
+const STATIC: &str = "https://%{KUBERNETES_API}%/static/app-1.0.0.tgz";
+
+struct Setup {
+    cluster: Cluster,
+    kubectl: Kubectl,
+    programs: PathBuf,
+}
+
+impl Setup {
+    /// The chart `app` and the index of a repository are in `server/static`.
+    fn new() -> Result<Option<Self>> {
+        let Some(programs) = from_conda() else {
+            skip::because("helm is not installed");
+            return Ok(None);
+        };
+        let programs = programs.join("bin");
+        let cluster = Cluster::control_plane_with_programs(std::slice::from_ref(&programs))?;
+        let setup = Self {
+            kubectl: cluster.kubectl()?,
+            cluster,
+            programs,
+        };
+        let chart = setup.cluster.data_dir().join("server/static/app");
+        fs::create_dir_all(chart.join("templates"))?;
+        fs::write(
+            chart.join("Chart.yaml"),
+            "{apiVersion: v2, name: app, version: 1.0.0}",
+        )?;
+        fs::write(chart.join("templates/all.yaml"), TEMPLATE)?;
+        setup.sh("helm package app && helm repo index .")?;
+        prints(
+            &setup.kubectl,
+            "get helmcharts,helmchartconfigs -A -o name",
+            "",
+        )?;
+        Ok(Some(setup))
+    }
+
+    fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", &format!("PATH=$0:$PATH; {line}")])
+            .arg(&self.programs);
+        shell.current_dir(self.cluster.data_dir().join("server/static"));
+        shell
+            .env("KUBECONFIG", self.cluster.kubeconfig())
+            .env("HOME", self.cluster.data_dir());
+        shell
+    }
+
+    fn sh(&self, line: &str) -> Result<String> {
+        run(&mut self.shell(line), "")?.ok()
+    }
+
+    fn apply(&self, object: &Value) -> Result<()> {
+        self.kubectl
+            .run_with("apply -f -", &object.to_string())
+            .map(drop)
+    }
+
+    fn shows(&self, name: &str, expected: &str) -> Result<()> {
+        prints(
+            &self.kubectl,
+            &format!("get configmap {name} -o jsonpath={{.data.shown}}"),
+            expected,
+        )
+    }
+
+    fn has_status(&self, name: &str, text: &str) -> Result<()> {
+        let command = format!(
+            "get helmcharts -A --field-selector metadata.name={name} -o jsonpath={{.items[*].status}}"
+        );
+        eventually(text, WAIT_TIMEOUT, || {
+            contains(&self.kubectl.run(&command)?, text)
+        })
+    }
+}
+
+fn object(kind: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": "helm.cattle.io/v1", "kind": kind, "metadata": {"name": name, "namespace": "kube-system"}, "spec": spec})
+}
+
+fn chart(name: &str, values: Value) -> Value {
+    object(
+        "HelmChart",
+        name,
+        json!({"chart": STATIC, "targetNamespace": "default", "values": values}),
+    )
+}
+
+#[test]
+fn a_manifest_installs_from_a_repository_and_no_claim_is_deleted() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let (kubectl, port) = (&setup.kubectl, free_port()?);
+    let serve = format!(
+        "echo /:user:word >httpd.conf; exec busybox httpd -f -c httpd.conf -p 127.0.0.1:{port}"
+    );
+    let _server = Process::start(
+        &mut setup.shell(&serve),
+        &setup.cluster.data_dir().join("httpd.log"),
+    )?;
+    let login = "create secret generic -n kube-system shop --from-literal=username=user --from-literal=password=word";
+    kubectl.run_with(
+        &format!("{login} --from-file=values=/dev/stdin"),
+        "b: secret",
+    )?;
+    let spec = json!({
+        "chart": "app", "repo": format!("http://127.0.0.1:{port}"), "authSecret": {"name": "shop"}, "targetNamespace": "default",
+        "valuesContent": "{a: own, b: own, c: own, claims: [one, two]}", "valuesSecrets": [{"name": "shop", "keys": ["values"]}], "set": {"c": "x,y"},
+    });
+    let manifests = folder(setup.cluster.data_dir())?;
+    fs::write(
+        manifests.join("shop.yaml"),
+        object("HelmChart", "shop", spec).to_string(),
+    )?;
+    setup.shows("shop", "1:own:secret:x,y")?;
+    fs::write(manifests.join("shop.yaml.skip"), "")?;
+
+    let configure = |values| {
+        setup.apply(&object(
+            "HelmChartConfig",
+            "shop",
+            json!({"values": values}),
+        ))
+    };
+    configure(json!({"fail": "hunter2"}))?;
+    setup.has_status("shop", "hunter2")?;
+    let status = eventually("a problem", WAIT_TIMEOUT, || {
+        let status = format!("{:?}", xebec(kubectl.kubeconfig(), &["status"]));
+        contains(&status, "HelmChart kube-system/shop").map(|()| status)
+    })?;
+    ensure!(!(status + &kubectl.run("get events -A")?).contains("hunter2"));
+    configure(json!({"b": "config", "c": "config", "claims": ["one"]}))?;
+    setup.shows("shop", "2:own:config:x,y")?;
+
+    kubectl.run("delete helmchart -n kube-system shop --wait=false")?;
+    setup.has_status("shop", "helm uninstall -n default shop")?;
+    prints(
+        kubectl,
+        "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}",
+        "one two",
+    )?;
+    setup.sh("helm uninstall -n default shop")?;
+    prints(kubectl, "get helmcharts -A -o name", "")
+}
+
+#[test]
+fn a_release_of_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Result<()> {
+    let Some(mut setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup
+        .sh("helm install old ./app --server-side=false --set a=k3s && helm install mine ./app")?;
+    let mut old = chart("old", json!({"a": "k3s"}));
+    old["metadata"]["annotations"] = json!({"helmcharts.cattle.io/managed-by": "helm-controller"});
+    setup.apply(&old)?;
+    let job = json!({"status": {"jobName": "helm-install-old"}});
+    setup.kubectl.run(&format!(
+        "patch helmchart -n kube-system old --subresource status --type merge -p {job}"
+    ))?;
+    setup.apply(&chart("old", json!({"a": "k3s"})))?;
+    setup.has_status("old", "Deployed")?;
+    setup.shows("old", "1:k3s::")?;
+
+    setup.apply(&chart("old", json!({"hook": true})))?;
+    prints(
+        &setup.kubectl,
+        "get pods -o jsonpath={..metadata.name}",
+        "hook",
+    )?;
+    setup.apply(&chart("old", Value::Null))?;
+    setup.cluster.kill()?;
+    eventually("helm ends with its master", WAIT_TIMEOUT, || {
+        setup.sh(r#"! pgrep -f "hel[m] upgrade.*$PWD""#)
+    })?;
+    setup.cluster.spawn()?;
+    setup.cluster.wait_ready()?;
+    setup.shows("old", "3:::")?;
+
+    setup.apply(&chart("mine", json!({"a": "new"})))?;
+    setup.shows("mine", "2:new::")?;
+    setup
+        .kubectl
+        .run("delete helmcharts -n kube-system --all --wait=false")?;
+    prints(&setup.kubectl, "get helmcharts -A -o name", "")?;
+    ensure!(setup.sh("helm list --short")?.trim() == "mine");
+    Ok(())
+}
+
+#[test]
+fn another_namespace_needs_an_administrators_permission() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let mut own = object(
+        "HelmChart",
+        "own",
+        json!({"chartContent": setup.sh("base64 app-1.0.0.tgz")?}),
+    );
+    own["metadata"]["namespace"] = "default".into();
+    // The owner of a namespace can grant this much.
+    let grant = "binding helm --clusterrole cluster-admin --group xebec:helm:default";
+    setup.kubectl.run(&format!("create role{grant}"))?;
+    setup.apply(&own)?;
+    setup.has_status("own", "kubectl create clusterrolebinding")?;
+    setup.kubectl.fail("get configmap own", "")?;
+    setup.kubectl.run(&format!("create clusterrole{grant}"))?;
+    setup.kubectl.run("label helmchart own retry=now")?;
+    setup.shows("own", "1:::")
+}
