@@ -1,4 +1,4 @@
-# What only a real kernel with systemd can show: cgroups, SCTP, a full root disk. Sourced by test.sh.
+# What only a real kernel with systemd can show: cgroups, SCTP, swap, a full root disk. Sourced by test.sh.
 
 check_cgroups() {
     step "Checking the limits of kubepods.slice" run '
@@ -54,4 +54,18 @@ check_full_disk() {
     wait_until "the API takes writes" kubectl delete pod filler --ignore-not-found
     wait_until "the node is Ready" node_is_ready
     step "Checking that no other pod was harmed" equal "$before" "$(other_containers)"
+}
+
+# As much as the machine has memory, so that a container's share is about its request.
+add_swap() {
+    run 'fallocate -l 3G /swap && chmod 600 /swap && mkswap --quiet /swap && echo "/swap none swap" >>/etc/fstab && swapon /swap && sync'
+}
+
+swapper_has_ended() { equal Failed "$(kubectl get pod swapper --output 'jsonpath={.status.phase}')"; }
+
+# Needs add_swap, and an agent with --swap-behavior LimitedSwap.
+check_swap() {
+    kubectl apply --filename tests/vm/swap.yaml
+    wait_until "two containers have exceeded their memory limits" swapper_has_ended
+    step "Checking that only the container without swap was killed" equal '0 137' "$(kubectl get pod swapper --output 'jsonpath={..exitCode}')"
 }

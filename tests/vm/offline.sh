@@ -18,7 +18,7 @@ start_master() {
 install_agent() {
     local token
     token=$(beside "$MACHINE/package/usr/bin/xebec" token create --kubeconfig "$MACHINE/kubeconfig")
-    run "XEBEC_TOKEN=$token xebec install agent --server https://$MASTER_ADDRESS:$MASTER_PORT --offline-start"
+    run "XEBEC_TOKEN=$token xebec install agent --server https://$MASTER_ADDRESS:$MASTER_PORT --offline-start --swap-behavior LimitedSwap"
 }
 
 cut_off() {
@@ -41,6 +41,7 @@ check_offline() {
     local before
     step "Starting a master on the host" start_master
     install_deb
+    step "Adding swap" add_swap
     step "xebec install agent --offline-start" install_agent
     wait_until "the node is Ready" node_is_ready
     kubectl apply --filename tests/tests/system/node/offline/site.yaml
@@ -62,4 +63,5 @@ check_offline() {
     wait_until "the application has the master's ConfigMap" application_reports again
     wait_until "both pods are ready, with only the restart of the boot" pods_show '1 1 true true'
     step "Checking that no container has restarted" equal "$before" "$(containers)"
+    check_swap
 }
