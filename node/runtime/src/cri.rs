@@ -7,6 +7,7 @@
 mod gate;
 mod image_removal;
 pub mod runtime_features;
+pub(crate) mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use hyper_util::rt::TokioIo;
 use k8s_cri::v1 as cri;
 use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
-use node_core::metrics::Timed;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Status};
 
 pub use gate::{Gate, Hold};
+use transport::Transport;
 
 /// The largest response accepted from the runtime, in bytes; ExecSync may return 16 MiB per stream.
 const MAX_MESSAGE_BYTES: usize = 40 << 20;
@@ -29,6 +30,8 @@ const MAX_MESSAGE_BYTES: usize = 40 << 20;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a container's end is waited for at most.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long the runtime may take to report that a command has timed out.
+const EXEC_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creating a sandbox includes its network.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -41,8 +44,8 @@ pub struct Cri {
     socket: Arc<Path>,
     channel: Channel,
     gate: Gate,
-    runtime: RuntimeServiceClient<Timed<Channel>>,
-    images: ImageServiceClient<Timed<Channel>>,
+    runtime: RuntimeServiceClient<Transport>,
+    images: ImageServiceClient<Transport>,
 }
 
 /// The path in a `unix://` endpoint.
@@ -60,19 +63,23 @@ impl Cri {
     /// A client of the runtime at `endpoint` (`unix:///path`); connects when first used, and again when the runtime restarts.
     pub fn new(endpoint: &str) -> Cri {
         let path = socket_path(endpoint);
-        let socket = path.as_path().into();
         let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(
             tower::service_fn(move |_: Uri| {
                 let path = path.clone();
                 async move { UnixStream::connect(path).await.map(TokioIo::new) }
             }),
         );
+        Cri::with_channel(&socket_path(endpoint), channel)
+    }
+
+    /// A client on a connection that the caller has made.
+    pub fn with_channel(socket: &Path, channel: Channel) -> Cri {
         Cri {
-            runtime: RuntimeServiceClient::new(Timed::runtime(channel.clone()))
+            runtime: RuntimeServiceClient::new(transport::wrap(channel.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
-            images: ImageServiceClient::new(Timed::runtime(channel.clone()))
+            images: ImageServiceClient::new(transport::wrap(channel.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
-            socket,
+            socket: socket.into(),
             channel,
             gate: Gate::default(),
         }
@@ -314,7 +321,8 @@ impl Cri {
             .map(|_| ())
     }
 
-    /// Runs a command to its end, `limit` at most.
+    /// Runs a command to its end, `limit` at most. Only a runtime that responds can cause `DeadlineExceeded`, so that one that stalls
+    /// fails no liveness probe.
     pub async fn exec_sync(
         &self,
         id: &str,
@@ -327,13 +335,21 @@ impl Cri {
             cmd,
             timeout,
         };
-        let call_limit = limit.saturating_add(Duration::from_secs(10));
-        Ok(self
-            .runtime
-            .clone()
-            .exec_sync(timed(message, call_limit))
-            .await?
-            .into_inner())
+        // The runtime reports a timeout only once all processes have closed the command's output, which may be never.
+        let overdue = async {
+            tokio::time::sleep(limit).await;
+            if let Err(status) = self.version().await {
+                return transport::connection_broken(&status);
+            }
+            tokio::time::sleep(EXEC_REPORT_TIMEOUT).await;
+            transport::deadline_exceeded()
+        };
+        let mut runtime = self.runtime.clone();
+        tokio::select! {
+            biased;
+            response = runtime.exec_sync(message) => Ok(response?.into_inner()),
+            status = overdue => Err(status),
+        }
     }
 
     /// The address at which the runtime streams the command's standard streams.

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/probe`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Probe};
 use node_core::fieldref::quote;
@@ -84,7 +84,7 @@ pub(super) async fn check(
 }
 
 async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
-    let (begun, line) = (Instant::now(), quote(&command.join(" ")));
+    let line = quote(&command.join(" "));
     match runtime.exec_sync(id, command, limit).await {
         Ok(response) if response.exit_code == 0 => Outcome::Success,
         Ok(response) => {
@@ -96,17 +96,11 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
             output.truncate(end.unwrap_or(0));
             Outcome::Failure(output)
         }
-        Err(status) if timed_out(&status, begun.elapsed() >= limit) => Outcome::Failure(format!(
+        Err(status) if status.code() == Code::DeadlineExceeded => Outcome::Failure(format!(
             "command timed out: {line} timed out after {limit:?}"
         )),
         Err(status) => Outcome::Unknown(node_runtime::cri::describe(&status)),
     }
-}
-
-/// The runtime reports a timeout only once all processes have closed the command's output. If one keeps it open, the call's own timeout
-/// comes first, and cancels it.
-fn timed_out(status: &tonic::Status, is_late: bool) -> bool {
-    status.code() == Code::DeadlineExceeded || status.code() == Code::Cancelled && is_late
 }
 
 async fn http(target: &Target, limit: Duration) -> Outcome {

@@ -19,6 +19,7 @@ use tonic::transport::{Channel, Endpoint, Server, Uri};
 use tonic::{Response, Status};
 
 use super::authority;
+use crate::cri::transport::{connection_broken, deadline_exceeded};
 
 /// How long a plugin may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,11 +60,10 @@ pub async fn call<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(timeout, call).await {
-        Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
-        // The connection broke, not the plugin's work: it may still be at it.
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(
-            Status::unavailable(format!("error reading from server: {}", status.message())),
-        ),
+        Err(_) => Err(deadline_exceeded()),
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+            Err(connection_broken(&status))
+        }
         Ok(response) => response.map(Response::into_inner),
     }
 }
