@@ -1,7 +1,7 @@
 //! The traits of `interfaces` on a real node. Nothing is decided here.
 
 mod api;
-mod containerd_events;
+pub(crate) mod containerd_events;
 mod images;
 mod launcher;
 mod network;

@@ -1,10 +1,12 @@
 //! A seeded simulation of a node in virtual time. The dispatcher, admission, the workers, probes, the PLEG, the status writers and
-//! graceful shutdown are the real ones, with real checkpoint files; the runtime, the API, volumes and the kernel are fakes.
+//! graceful shutdown are the real ones, with real checkpoint files; the runtime, the API, volumes and the kernel are fakes. Every
+//! tenth seed also runs the real CRI client, against the fake runtime as a gRPC server.
 //!
 //! `SIM_SEEDS=0..10000` chooses the seeds. A seed that fails prints its trace, and fails the same way each time.
 
 mod agent;
 mod api;
+mod cri_server;
 mod invariants;
 mod node;
 mod runtime;

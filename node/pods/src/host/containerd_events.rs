@@ -56,6 +56,15 @@ pub(super) async fn subscribe(
         .filter_map(|event| futures::future::ready(event.ok().and_then(|e| ended(&e)))))
 }
 
+/// What containerd sends when the container's first process exits.
+#[cfg(test)]
+pub(crate) fn exit_event(id: String) -> Vec<u8> {
+    let container_id = id.clone();
+    let value = TaskExit { container_id, id }.encode_to_vec();
+    let event = Some(Any { value });
+    Envelope { event }.encode_to_vec()
+}
+
 /// The container whose first process exited according to the event.
 fn ended(envelope: &Envelope) -> Option<String> {
     let exit = TaskExit::decode(envelope.event.as_ref()?.value.as_slice()).ok()?;

@@ -12,10 +12,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::cri_server;
 use super::world::World;
 use crate::admission::Admitter;
 use crate::dispatch::Pods;
-use crate::interfaces::{Dependencies, NodeFacts};
+use crate::interfaces::{Dependencies, NodeFacts, Runtime};
 use crate::pleg;
 use crate::shutdown::manager::Manager;
 use crate::shutdown::plan::Plan;
@@ -30,14 +31,18 @@ pub(super) struct Agent {
     task: JoinHandle<()>,
 }
 
-fn dependencies(world: &World) -> Dependencies {
+fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
     let fake = Arc::new(world.clone());
+    let runtime: Arc<dyn Runtime> = match world.uses_grpc {
+        true => Arc::new(cri_server::connect(world.clone(), stop.clone())),
+        false => fake.clone(),
+    };
     let capacity = Amount {
         cpu: 1000,
         memory: MEMORY,
     };
     Dependencies {
-        runtime: fake.clone(),
+        runtime,
         volumes: fake.clone(),
         api: fake.clone(),
         clock: fake.clone(),
@@ -72,7 +77,7 @@ impl Agent {
             app_armor: false,
             sysctls: Default::default(),
         };
-        let pods = Pods::new(Arc::new(dependencies(world)), admitter, stop.clone());
+        let pods = Pods::new(Arc::new(dependencies(world, &stop)), admitter, stop.clone());
         let manager = Manager {
             data_dir: world.directory.clone(),
             may_boot_offline: false,

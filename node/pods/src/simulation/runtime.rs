@@ -1,4 +1,4 @@
-//! A fake CRI server in memory, with containerd's rules: names are unique, containers need a ready sandbox, stopping a sandbox kills
+//! A fake runtime in memory, with containerd's rules: names are unique, containers need a ready sandbox, stopping a sandbox kills
 //! them, and a creation that is cancelled leaks a shim.
 
 use std::collections::HashMap;

@@ -172,6 +172,8 @@ impl State {
 pub(super) struct World {
     state: Arc<Mutex<State>>,
     pub directory: PathBuf,
+    /// Whether the agent reaches the runtime by gRPC, which costs several times as much as direct calls.
+    pub uses_grpc: bool,
 }
 
 impl World {
@@ -196,6 +198,7 @@ impl World {
         World {
             state: Arc::new(Mutex::new(state)),
             directory: directory.into(),
+            uses_grpc: seed.is_multiple_of(10),
         }
     }
 

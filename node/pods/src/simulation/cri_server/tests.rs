@@ -1,0 +1,57 @@
+//! The timeouts of the CRI client, and the codes that its failures get.
+
+use tokio::time::{Instant, sleep_until};
+
+use super::*;
+
+/// The call's code, and how many seconds it took.
+async fn ends<T>(call: impl Future<Output = Result<T, Status>>) -> (Code, u64) {
+    let begun = Instant::now();
+    let code = call.await.err().map_or(Code::Ok, |status| status.code());
+    (code, begun.elapsed().as_secs())
+}
+
+async fn probe(cri: &Cri) -> (Code, u64) {
+    ends(cri.exec_sync("c", Vec::new(), Duration::from_secs(1))).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_to_a_runtime_that_hangs_time_out() {
+    let (cri, late) = (serve(|_, _| pending()), Code::DeadlineExceeded);
+    assert_eq!(ends(cri.list_containers(&[])).await, (late, 120));
+    assert_eq!(ends(cri.start_container("c")).await, (late, 120));
+    assert_eq!(ends(cri.stop_container("c", 3600)).await, (late, 3720));
+    let sandbox = cri.run_sandbox(Default::default(), String::new());
+    assert_eq!(ends(sandbox).await, (late, 240));
+    // That says nothing about the container.
+    assert_eq!(probe(&cri).await, (Code::Unavailable, 121));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_runtime_fails_no_probe() {
+    let end = Instant::now() + Duration::from_secs(60);
+    let cri = serve(move |_, _| sleep_until(end).map(|()| Outcome::message(Vec::new())));
+    assert_eq!(probe(&cri).await, (Code::Ok, 60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_keeps_its_output_open_times_out() {
+    let cri = serve(|method, _| async move {
+        match method.as_str() {
+            "Version" => Outcome::message(version()),
+            _ => pending().await,
+        }
+    });
+    assert_eq!(probe(&cri).await, (Code::DeadlineExceeded, 11));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_call_is_unavailable_and_what_is_gone_is_stopped() {
+    let cri = serve(|_, _| ready(Outcome::Reset));
+    assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Unavailable, 0));
+    let cri = serve(|_, _| ready(Outcome::Error(Status::not_found(""))));
+    assert_eq!(ends(cri.stop_sandbox("s")).await, (Code::Ok, 0));
+    assert_eq!(ends(cri.stop_container("c", 1)).await, (Code::Ok, 0));
+    assert_eq!(cri.container_status("c").await.unwrap(), None);
+    assert_eq!(ends(cri.start_container("c")).await, (Code::NotFound, 0));
+}
