@@ -27,6 +27,8 @@ const RUNTIME_PROTOCOL: &str = "v4.channel.k8s.io";
 const MAX_PENDING_PINGS: usize = 4;
 /// v5: the channel in the next byte has ended.
 const CLOSE: u8 = 255;
+/// Stands in for a Status that never came. Clients take a session without one for a success.
+const NO_STATUS: &[u8] = br#"{"metadata":{},"status":"Failure","message":"the container runtime closed the connection without reporting the command's exit"}"#;
 
 /// Which streams a client asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -297,7 +299,9 @@ impl Relay {
                     Some(Ok(Message::Close(_))) | None => return Ok(()),
                     // A message beyond the limit, or a client that went without a word.
                     Some(Err(error)) => return Err(std::io::Error::other(error)),
-                    Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(()),
+                    // The runtime closes a session that has carried no frame for four hours.
+                    Some(Ok(Message::Ping(_))) => writer.write_all(&spdy::ping()).await,
+                    Some(Ok(Message::Pong(_))) => Ok(()),
                 },
             };
             if written.is_err() {
@@ -316,10 +320,11 @@ impl Relay {
         self.signal_ready(client)
             .await
             .map_err(std::io::Error::other)?;
-        // The command's end, as a Status, gathered until it is whole.
-        let mut status = Vec::new();
+        // The command's end, as a Status, gathered until it is whole. None once it is sent.
+        let mut status = Some(Vec::new());
         loop {
             let sent = match read_frame(&mut reader).await {
+                Ok(Frame::Ping { payload }) if payload == spdy::PING_ID => Ok(()),
                 Ok(Frame::Ping { payload }) => {
                     // A peer with so many unread pongs needs no further one.
                     let _ = pings.try_send(payload);
@@ -394,7 +399,7 @@ impl Relay {
         stream: StreamId,
         fin: bool,
         payload: Vec<u8>,
-        status: &mut Vec<u8>,
+        status: &mut Option<Vec<u8>>,
         client: &mut Client,
     ) -> Result<(), axum::Error> {
         let Some(channel) = self
@@ -406,7 +411,9 @@ impl Relay {
             return Ok(());
         };
         if channel == ERROR {
-            status.extend(payload);
+            if let Some(status) = status {
+                status.extend(payload);
+            }
             return if fin {
                 self.send_status(status, client).await
             } else {
@@ -422,13 +429,18 @@ impl Relay {
     /// The exit status is sent once.
     async fn send_status(
         &self,
-        status: &mut Vec<u8>,
+        status: &mut Option<Vec<u8>>,
         client: &mut Client,
     ) -> Result<(), axum::Error> {
-        if status.is_empty() {
+        let Some(status) = status.take() else {
             return Ok(());
-        }
-        match self.protocol.outcome(&std::mem::take(status)) {
+        };
+        let status = if status.is_empty() {
+            NO_STATUS
+        } else {
+            &status
+        };
+        match self.protocol.outcome(status) {
             Some(message) => client.send(message).await,
             None => Ok(()),
         }

@@ -98,6 +98,13 @@ pub(super) fn data(stream: StreamId, payload: &[u8], fin: bool) -> Vec<u8> {
     frame
 }
 
+/// The id of our pings, which the runtime sends back. A client's ids are odd.
+pub(super) const PING_ID: [u8; 4] = [0, 0, 0, 1];
+
+pub(super) fn ping() -> Vec<u8> {
+    control(PING, 0, &PING_ID)
+}
+
 /// The response to a ping.
 pub(super) fn pong(payload: &[u8]) -> Vec<u8> {
     control(PING, 0, payload)

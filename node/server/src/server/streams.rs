@@ -22,8 +22,8 @@ pub(super) async fn upgrade(url: &str, protocols: &[String]) -> io::Result<Upgra
     let authority = uri
         .authority()
         .ok_or_else(|| io::Error::other(format!("no address in {url}")))?;
-    let mut stream =
-        TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
+    let host = authority.host().trim_matches(['[', ']']);
+    let mut stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
     stream.set_nodelay(true)?;
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut request = format!(
