@@ -30,7 +30,6 @@ EXPECTED = [
     Expected(UNSTARTED, "init-hangs", r"^end container.main.state"),
     Expected("An evicted pod whose containers exit with 0", "overflows", r"PodCompleted' =>|=> '(Failed|Evicted|Usage of EmptyDir)"),
     Expected("A `subPath` that cannot be mounted", "subpath-escapes", r"waiting.message: .* => 'failed to prepare subPath"),
-    Expected("A `hostPath` PersistentVolume", "hostpath-pv.*offline", r"^(later|end) event.FailedMount.pod: None =>"),
     Expected("`volume-subpaths` of a claim", "pv-subpath", r"^(start|later) host.mount/volume-subpaths/"),
 ]
 # What Kubernetes 1.36 reports, and a kubelet of 1.34 does not yet.

@@ -41,7 +41,7 @@ use records::Record;
 use source::Source;
 use usage::UsageCache;
 use volume_data::VolumeData;
-use volume_to_mount::{ResolvedVolume, VolumeToMount, find};
+use volume_to_mount::{HostPathVolume, ResolvedVolume, VolumeToMount, claims_read_only, find};
 
 pub(super) use records::Records;
 pub(super) use source::{LOCAL_PATH, NFS};
@@ -62,6 +62,8 @@ pub(super) struct Claims {
     /// The CSIDriver objects.
     pub(super) policies: Store<CSIDriver>,
     pub(super) records: Records,
+    /// The `hostPath` PersistentVolumes that were read, by the pod's uid and its name for the volume.
+    pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,
     pub(super) locks: VolumeLocks,
     pub(super) usage_cache: UsageCache,
 }
@@ -85,10 +87,21 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let claim = spec::claim_name(pod, volume);
     let claim = claim.and_then(|name| request.sources.claims.get(&name).cloned());
     let record = claims.records.get(spec::uid(pod), &volume.name);
-    match record.filter(|record| record.volume_data.published) {
-        Some(record) => Ok(claims.reconcile(pod, volume, claim, record).await),
-        None => claims.mount_volume(pod, volume, claim).await,
-    }
+    let mut ready = match record.filter(|record| record.volume_data.published) {
+        Some(record) => claims.reconcile(pod, volume, claim, record).await,
+        None => claims.mount_volume(pod, volume, claim).await?,
+    };
+    ready.read_only |= claims_read_only(volume);
+    Ok(ready)
+}
+
+async fn check_host_path(volume: HostPathVolume) -> Result<Ready, Failure> {
+    Ok(Ready {
+        group: volume.group,
+        path: blocking(move || host_path::check(&volume.source)).await?,
+        keeps_labels: true,
+        ..Ready::default()
+    })
 }
 
 impl Claims {
@@ -105,16 +118,17 @@ impl Claims {
         volume: &Volume,
         claim: Option<Arc<PersistentVolumeClaim>>,
     ) -> Result<Ready, Failure> {
+        let key = (spec::uid(pod).to_owned(), volume.name.clone());
+        let known = self.host_paths.lock().get(&key).cloned();
+        if let Some(known) = known {
+            return check_host_path(known).await;
+        }
         let node = self.node.borrow().clone();
         let to_mount = match find(&self.client, pod, volume, claim, &node).await? {
             ResolvedVolume::Driver(to_mount) => *to_mount,
-            ResolvedVolume::HostPath(path, read_only) => {
-                return Ok(Ready {
-                    path: blocking(move || host_path::check(&path)).await?,
-                    read_only,
-                    keeps_labels: true,
-                    ..Ready::default()
-                });
+            ResolvedVolume::HostPath(found) => {
+                self.host_paths.lock().insert(key, found.clone());
+                return check_host_path(found).await;
             }
         };
         let policy = self.policy(&to_mount.source).await?;

@@ -141,6 +141,7 @@ impl Volumes {
             drivers: drivers.clone(),
             policies: watch_csi_drivers(client.clone(), stop.clone()),
             records: claims::Records::load(claims::VolumePaths::new(&kubelet_dir)),
+            host_paths: Default::default(),
             locks: Default::default(),
             usage_cache: Default::default(),
         };

@@ -129,6 +129,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
         drivers,
         policies,
         records: Records::load(VolumePaths::new(&KubeletDir::at(directory))),
+        host_paths: Mutex::default(),
         locks: VolumeLocks::default(),
         usage_cache: UsageCache::default(),
     })

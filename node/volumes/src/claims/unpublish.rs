@@ -27,6 +27,7 @@ fn is_done(response: Result<(), Status>) -> Result<(), OperationError> {
 impl Claims {
     /// Unpublishes all volumes of the pod; returns the first error.
     pub async fn tear_down(self: &Arc<Self>, pod_uid: &str) -> Result<(), OperationError> {
+        self.host_paths.lock().retain(|(uid, _), _| uid != pod_uid);
         let mut result = Ok(());
         for record in self.records.of_pod(pod_uid) {
             let unpublished = self.unpublish(pod_uid, &record).await;

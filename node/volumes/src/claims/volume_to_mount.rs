@@ -90,8 +90,20 @@ enum ClaimError {
 /// What was found for a volume of a pod.
 pub(super) enum ResolvedVolume {
     Driver(Box<VolumeToMount>),
-    /// Nothing has to be done but to look whether it is there.
-    HostPath(HostPathVolumeSource, bool),
+    HostPath(HostPathVolume),
+}
+
+/// A PersistentVolume that needs no driver: its path is only checked.
+#[derive(Clone)]
+pub(crate) struct HostPathVolume {
+    pub(super) source: HostPathVolumeSource,
+    pub(super) group: Option<i64>,
+}
+
+/// Whether the pod asks for read-only access to the volume's claim.
+pub(super) fn claims_read_only(volume: &Volume) -> bool {
+    let source = volume.persistent_volume_claim.as_ref();
+    source.is_some_and(|source| source.read_only == Some(true))
 }
 
 impl VolumeToMount {
@@ -272,12 +284,14 @@ fn persistent_source(
     let group = annotations.get(GROUP).and_then(|gid| gid.parse().ok());
     let spec_name = persistent.metadata.name.unwrap_or_default();
     let spec = persistent.spec.unwrap_or_default();
-    let named = volume.persistent_volume_claim.as_ref();
-    let read_only = named.is_some_and(|source| source.read_only == Some(true));
+    // Volumes of a pod that name the same claim share one mount.
+    let name = spec::claim_name(pod, volume);
+    let writes = |other: &Volume| spec::claim_name(pod, other) == name && !claims_read_only(other);
+    let read_only = claims_read_only(volume) && !spec::volumes(pod).iter().any(writes);
     let block = spec.volume_mode.as_deref() == Some("Block");
     check_use(pod, &volume.name, block)?;
-    if let Some(path) = spec.host_path {
-        return Ok(ResolvedVolume::HostPath(path, read_only));
+    if let Some(source) = spec.host_path {
+        return Ok(ResolvedVolume::HostPath(HostPathVolume { source, group }));
     }
     let step = "MountVolume.FindPluginBySpec";
     let source = source::persistent(&spec);
