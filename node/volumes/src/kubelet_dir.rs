@@ -110,6 +110,15 @@ impl KubeletDir {
         }
     }
 
+    /// A path of ours for pods that mount the kubelet's directory: below the well-known path, if that leads here.
+    pub(super) fn as_pods_see(&self, path: &Path) -> PathBuf {
+        let well_known = Path::new(WELL_KNOWN);
+        match well_known.join(PLUGINS).canonicalize() {
+            Ok(plugins) if plugins == self.plugins() => self.shown(path, well_known),
+            _ => path.to_path_buf(),
+        }
+    }
+
     /// A path of ours as a driver knows it that has `root` for ours.
     pub(super) fn shown(&self, path: &Path, root: &Path) -> PathBuf {
         match path.strip_prefix(&self.root) {

@@ -58,6 +58,12 @@ impl Records {
             } else {
                 mounted.contains(&target)
             };
+            // A device that version 0.3.0 has published lacks its link.
+            if volume_data.block
+                && let Err(error) = paths.write_published(&uid, &volume_data)
+            {
+                tracing::warn!(%error, uid, "failed to link a block volume in its pod's directory");
+            }
             let record = Record {
                 volume_data,
                 begun: true,

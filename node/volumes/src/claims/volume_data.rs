@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use node_core::removal;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -14,6 +15,8 @@ use crate::kubelet_dir::KubeletDir;
 /// Where the kubelet has the volumes of drivers, below `plugins` and with a `~` below a pod's directory.
 const PLUGIN: &str = "kubernetes.io/csi";
 const POD_PLUGIN: &str = "kubernetes.io~csi";
+/// Where a pod's devices are linked. Version 0.3.0 could not delete a pod that has a link below the kubelet's [`POD_PLUGIN`].
+const DEVICE_LINKS: &str = "volumeDevices/xebec.io~block";
 const FILE: &str = "vol_data.json";
 
 /// A volume that a pod has from a driver, or that a driver has staged. Names that the kubelet does not know come last.
@@ -63,6 +66,7 @@ impl VolumeData {
 /// Where volumes of drivers are.
 #[derive(Debug, Clone)]
 pub struct VolumePaths {
+    kubelet_dir: KubeletDir,
     pods: PathBuf,
     plugins: PathBuf,
 }
@@ -70,6 +74,7 @@ pub struct VolumePaths {
 impl VolumePaths {
     pub fn new(kubelet_dir: &KubeletDir) -> VolumePaths {
         VolumePaths {
+            kubelet_dir: kubelet_dir.clone(),
             pods: kubelet_dir.pods(),
             plugins: kubelet_dir.plugins().join(PLUGIN),
         }
@@ -103,10 +108,8 @@ impl VolumePaths {
 
     /// The directory of the volume data of what a pod has.
     fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
-        let kind = if volume_data.block {
-            "volumeDevices"
-        } else if volume_data.in_tree {
-            // Backup tools expect exactly one `volumes/*/NAME`.
+        // Backup tools expect exactly one `volumes/*/NAME` for a directory, and one `volumeDevices/*/NAME` for a device.
+        let kind = if volume_data.in_tree {
             "plugins"
         } else {
             "volumes"
@@ -133,7 +136,32 @@ impl VolumePaths {
         pod_uid: &str,
         volume_data: &VolumeData,
     ) -> io::Result<()> {
-        write(&self.of_pod(pod_uid, volume_data), volume_data)
+        write(&self.of_pod(pod_uid, volume_data), volume_data)?;
+        if volume_data.block {
+            self.link_device(pod_uid, volume_data)?;
+        }
+        Ok(())
+    }
+
+    fn device_link(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
+        let links = self.pods.join(pod_uid).join(DEVICE_LINKS);
+        links.join(&volume_data.spec_name)
+    }
+
+    /// Links the device in the pod's directory, and removes the volume data that versions up to 0.3.0 keep in its place.
+    fn link_device(&self, pod_uid: &str, volume_data: &VolumeData) -> io::Result<()> {
+        let pod = self.pods.join(pod_uid);
+        let former = pod.join("volumeDevices").join(POD_PLUGIN);
+        removal::remove_tree(&former.join(&volume_data.spec_name))?;
+        std::fs::create_dir_all(pod.join(DEVICE_LINKS))?;
+        let link = self.device_link(pod_uid, volume_data);
+        let device = self.target(pod_uid, volume_data);
+        let device = self.kubelet_dir.as_pods_see(&device);
+        if link.read_link().is_ok_and(|found| found == device) {
+            return Ok(());
+        }
+        missing_is_fine(std::fs::remove_file(&link))?;
+        std::os::unix::fs::symlink(device, link)
     }
 
     pub(super) fn write_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
@@ -147,6 +175,7 @@ impl VolumePaths {
         volume_data: &VolumeData,
     ) -> io::Result<()> {
         remove_empty(&self.target(pod_uid, volume_data))?;
+        missing_is_fine(std::fs::remove_file(self.device_link(pod_uid, volume_data)))?;
         let directory = self.of_pod(pod_uid, volume_data);
         missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
         // Files that somebody has put beside the mount point go with the pod's directory.
@@ -239,10 +268,7 @@ mod tests {
     #[test]
     fn volume_data_is_found_again_and_leaves_nothing_behind() {
         let directory = tempfile::tempdir().expect("a directory");
-        let paths = VolumePaths {
-            pods: directory.path().join("pods"),
-            plugins: directory.path().join("plugins").join(PLUGIN),
-        };
+        let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
         for (driver, block) in [
             ("disks.example", false),
             ("disks.example", true),

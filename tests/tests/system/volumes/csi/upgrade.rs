@@ -37,6 +37,15 @@ fn is_mounted(disk: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Each pod has exactly one entry for its block volume: a link that a backup tool's pod can follow.
+fn devices_are_linked() -> Result<()> {
+    let script = "for pod in /var/lib/kubelet/pods/*; do set -- $pod/volumeDevices/*/*; test $# = 1; test -b $1; \
+        readlink $1 | grep ^/var/lib/kubelet/plugins/; done";
+    run(Command::new("sh").args(["-exc", script]), "")?
+        .ok()
+        .map(drop)
+}
+
 impl Node {
     fn start(program: &Path) -> Result<Node> {
         let network = Network::new()?;
@@ -130,6 +139,7 @@ fn volumes_of_every_type_outlive_an_upgrade_and_a_rollback() -> Result<()> {
     node.verify("old", "upgraded", 0)?;
     node.create_pod("new")?;
     node.create_pod("both")?;
+    devices_are_linked()?;
 
     node.machine.upgrade(old)?;
     for name in ["old", "new", "both"] {
@@ -156,6 +166,7 @@ fn volumes_are_at_the_kubelets_paths_and_halt_leaves_the_hosts_disks() -> Result
         "noexec",
     )?;
     // As a backup tool finds them.
+    devices_are_linked()?;
     let find = "cd /var/lib/kubelet/pods/*/volumes; ls -d */app-local */app-local/mark";
     let found = run(Command::new("sh").args(["-ec", find]), "")?.ok()?;
     let expected = "kubernetes.io~local-volume/app-local";
