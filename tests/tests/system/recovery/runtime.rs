@@ -152,7 +152,22 @@ fn no_exit_is_missed_while_containerd_is_replaced() -> Result<()> {
     node.runs("removed", 1)?;
     node.runs("shimless", 1)?;
     node.runs("stays", 0)?;
-    node.has_leases(4)
+    node.has_leases(4)?;
+    an_interrupted_exec_fails(&node)
+}
+
+fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
+    let kubectl = &node.kubectl;
+    std::thread::scope(|scope| {
+        let exec =
+            scope.spawn(|| kubectl.fail("exec stays -- sh -c 'touch /tmp/began; sleep 200'", ""));
+        eventually("the command runs", WAIT_TIMEOUT, || {
+            kubectl.run("exec stays -- ls /tmp/began")
+        })?;
+        shell(&format!("kill -9 {}", node.process("config.toml")?))?;
+        let error = exec.join().expect("no panic")?;
+        tests::contains(&error, "the container runtime closed the connection")
+    })
 }
 
 /// The files are damaged as a power cut leaves them that comes before the agent has synced the disk.

@@ -11,6 +11,18 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const OBJECTS: &str = r#"---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: app}, data: {key: text}}
 ---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: twice}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}}
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: path, annotations: {pv.beta.kubernetes.io/gid: "3000"}}
+spec: {storageClassName: path, accessModes: [ReadWriteOnce], capacity: {storage: 1Mi}, hostPath: {path: /var/log}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: path}
+spec: {storageClassName: path, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
 apiVersion: v1
 kind: Pod
 metadata: {name: app}
@@ -21,7 +33,8 @@ spec:
   - name: good
     image: xebec-example:1
     command: [sleep, '3600']
-    volumeMounts: [{name: config, mountPath: /config}, {name: empty, mountPath: /empty}, {name: kubelet, mountPath: /kubelet}]
+    volumeMounts: [{name: config, mountPath: /config}, {name: empty, mountPath: /empty}, {name: kubelet, mountPath: /kubelet},
+      {name: read, mountPath: /read}, {name: write, mountPath: /write}, {name: path, mountPath: /path}]
   - name: bad
     image: xebec-example:1
     env: [{name: TENANT, value: ""}]
@@ -30,6 +43,9 @@ spec:
   - {name: config, configMap: {name: app, items: [{key: key, path: ./file}]}}
   - {name: empty, projected: {sources: [{}]}}
   - {name: kubelet, hostPath: {path: /var/lib/kubelet}}
+  - {name: read, persistentVolumeClaim: {claimName: twice, readOnly: true}}
+  - {name: write, persistentVolumeClaim: {claimName: twice}}
+  - {name: path, persistentVolumeClaim: {claimName: path, readOnly: true}}
   - {name: data, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}}}}
 "#;
 
@@ -67,6 +83,12 @@ fn a_node_looks_as_programs_expect_it() -> Result<()> {
     })?;
     let stat = "exec app -c good -- stat -c %a:%g /config /config/file /empty";
     shows(stat, "2777:2000\n777:2000\n3777:2000")?;
+    kubectl.run("exec app -c good -- touch /write/file")?;
+    for volume in ["read", "path"] {
+        let touch = format!("exec app -c good -- touch /{volume}/file");
+        contains(&kubectl.fail(&touch, "")?, "Read-only file system")?;
+    }
+    shows("exec app -c good -- id -G", "3000")?;
     shows(
         "exec app -c good -- ls /kubelet/device-plugins",
         "kubelet.sock",
