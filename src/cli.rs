@@ -343,18 +343,6 @@ pub struct AgentArgs {
     /// that of the other family on its interface].
     #[arg(long, value_name = "IP[,IP]")]
     pub node_ip: Option<network::Addresses>,
-    /// Start this node's pods after a reboot even if no master responds. They are stored in the data directory for that, with
-    /// their ConfigMaps and Secrets, encrypted.
-    #[arg(long, conflicts_with = "self_fence")]
-    pub offline_start: bool,
-    /// File with the key that encrypts what --offline-start stores; it is created if it is missing.
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "/etc/xebec/offline.key",
-        requires = "offline_start"
-    )]
-    pub offline_key_file: PathBuf,
     #[command(flatten, next_help_heading = "Node")]
     pub agent: node_agent::NodeArgs,
     #[command(flatten, next_help_heading = "Logging")]

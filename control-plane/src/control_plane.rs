@@ -18,7 +18,7 @@ use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use pki::{NodeIdentity, Pki, PkiConfig, PkiError, TokenKeys};
+use pki::{Pki, PkiConfig, PkiError, TokenKeys};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -55,7 +55,6 @@ pub enum ControlPlaneError {
 
 /// A running control plane.
 pub struct ControlPlane {
-    pki: Pki,
     api: ApiServer,
     listen: SocketAddr,
     kubeconfig: PathBuf,
@@ -205,7 +204,6 @@ impl ControlPlane {
         let stop = shutdown.clone();
         tasks.spawn(maintain(rotation, reloads, api.backend(), policies, stop));
         Ok(Self {
-            pki,
             api,
             listen,
             kubeconfig,
@@ -218,16 +216,7 @@ impl ControlPlane {
 
     /// An address of this machine at which the API is served.
     pub fn local_address(&self) -> SocketAddr {
-        let mut address = self.listen;
-        if address.ip().is_unspecified() {
-            let loopback: IpAddr = if address.is_ipv4() {
-                [127, 0, 0, 1].into()
-            } else {
-                [0, 0, 0, 0, 0, 0, 0, 1].into()
-            };
-            address.set_ip(loopback);
-        }
-        address
+        local_address(self.listen)
     }
 
     /// The administrator's kubeconfig.
@@ -258,18 +247,6 @@ impl ControlPlane {
         self.api.join_pod_network();
     }
 
-    /// Certificates of the node on this machine.
-    ///
-    /// # Errors
-    /// When they cannot be issued or written.
-    pub fn node_identity(
-        &self,
-        name: &str,
-        addresses: &[IpAddr],
-    ) -> Result<NodeIdentity, PkiError> {
-        self.pki.node_identity(name, addresses)
-    }
-
     /// Stops scheduler and controllers, then lets running requests end.
     pub async fn shutdown(self) {
         self.shutdown.cancel();
@@ -277,6 +254,19 @@ impl ControlPlane {
         self.tasks.wait().await;
         self.api.shutdown().await;
     }
+}
+
+/// The address at which a machine reaches its own listener.
+pub fn local_address(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        let loopback: IpAddr = if address.is_ipv4() {
+            [127, 0, 0, 1].into()
+        } else {
+            [0, 0, 0, 0, 0, 0, 0, 1].into()
+        };
+        address.set_ip(loopback);
+    }
+    address
 }
 
 /// The administrator's, and a copy where one is asked for; returns where the first is stored.

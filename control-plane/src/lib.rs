@@ -20,7 +20,7 @@ mod scrape_targets;
 
 pub use api_machinery::Schedule;
 pub use config::{ControlPlaneConfig, TestConfig};
-pub use control_plane::{ControlPlane, ControlPlaneError, certificates};
+pub use control_plane::{ControlPlane, ControlPlaneError, certificates, local_address};
 pub use controllers::{AutoscalingOptions, ControllerList};
 pub use endpoints::LivingMasters;
 pub use leader::Leadership;

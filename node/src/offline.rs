@@ -21,6 +21,8 @@ use node_offline::Store;
 use node_pods::dispatch::Pods;
 use tokio::sync::watch;
 
+pub use checkpoint::has_stored_pods;
+
 /// How often changes are stored, and how often endpoints follow the pods during an outage.
 const PERIOD: Duration = Duration::from_secs(1);
 

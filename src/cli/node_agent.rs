@@ -1,6 +1,7 @@
 //! Flags of the node agent, named as the kubelet's where it has them; both `xebec server` and `xebec agent` take them.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use node::AgentConfig;
@@ -33,6 +34,18 @@ pub struct NodeArgs {
     /// them, so that their replacements can start safely, including those of StatefulSets.
     #[arg(long)]
     pub self_fence: bool,
+    /// Start this node's pods after a reboot even if no master responds. They are stored in the data directory for that, with
+    /// their ConfigMaps and Secrets, encrypted.
+    #[arg(long, conflicts_with = "self_fence")]
+    pub offline_start: bool,
+    /// File with the key that encrypts what --offline-start stores; it is created if it is missing.
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "/etc/xebec/offline.key",
+        requires = "offline_start"
+    )]
+    pub offline_key_file: PathBuf,
     #[command(flatten)]
     kubelet_flags: KubeletFlags,
     /// What those flags and their files say, after [`Self::resolve`].
@@ -70,6 +83,7 @@ impl NodeArgs {
             ProxyMode::Iptables => node::ProxyMode::Iptables,
         };
         config.self_fence = self.self_fence;
+        config.offline_key_file = self.offline_start.then(|| self.offline_key_file.clone());
     }
 
     fn configure_kubelet(&self, config: &mut AgentConfig) {

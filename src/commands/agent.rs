@@ -119,7 +119,6 @@ fn agent_config(args: &AgentArgs, enrolled: &Enrolled, health: &Health) -> Agent
         config.node_ips.clone_from(&addresses.0);
     }
     args.agent.configure(&mut config);
-    config.offline_key_file = args.offline_start.then(|| args.offline_key_file.clone());
     config.health = health.clone();
     config
 }

@@ -5,6 +5,7 @@
 mod addons;
 mod address;
 mod api_vip;
+mod lifetime;
 mod own_node;
 mod pre_shared;
 
@@ -25,7 +26,6 @@ use raft_store::Store;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
@@ -35,6 +35,7 @@ use crate::masters::{self, settings};
 use crate::process::{self, StopSignals, notify_ready, notify_stopping};
 use crate::service::Service;
 use crate::{backups, data_dir, health_socket, logging, machine};
+use lifetime::Lifetime;
 
 /// What the flags leave open, found out.
 struct Identified {
@@ -132,8 +133,7 @@ async fn serve(
     };
     disk.record();
     let store = opened.store.clone();
-    let lifetime = Lifetime::default();
-    keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
+    let lifetime = Lifetime::begin(args, identified, &opened);
     let begun = tokio::select! {
         begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
         why = masters::ended(&store, server, &identified.fenced) => Err(Err(why)),
@@ -149,6 +149,7 @@ async fn serve(
     } = match begun {
         Ok(running) => running,
         Err(outcome) => {
+            lifetime.stop_early_pods().await;
             lifetime.end().await;
             store.shutdown().await;
             return outcome;
@@ -170,6 +171,7 @@ async fn serve(
     }
     let stop = async {
         process::stop_pods_at_shutdown(&node_shutdown).await;
+        lifetime.stop_early_pods().await;
         lifetime.shutdown.cancel();
         // Clients go to another master, and another one leads, while this one still lets requests end.
         let _ = tokio::join!(api_vip, heartbeat);
@@ -253,22 +255,6 @@ struct Running {
     api_vip: JoinHandle<()>,
 }
 
-/// What must end before the store is closed, however far a start came: a thread that held it longer than the process
-/// would pull it down in the middle of the process's end.
-#[derive(Default)]
-struct Lifetime {
-    shutdown: CancellationToken,
-    tasks: TaskTracker,
-}
-
-impl Lifetime {
-    async fn end(&self) {
-        self.shutdown.cancel();
-        self.tasks.close();
-        self.tasks.wait().await;
-    }
-}
-
 async fn start(
     args: &ServerArgs,
     identified: &Identified,
@@ -321,8 +307,8 @@ async fn start(
         settings::save(&settings.borrow().clone(), server)?;
         masters::keep_bundle(&store, server).await?;
         watch_keys(&store, server, pki.clone(), health, lifetime);
-        let shutdown = node_shutdown.clone();
-        own_node::start(args, identified, &settings, &control_plane, shutdown, stop)
+        let (api, shutdown) = (&control_plane, node_shutdown.clone());
+        own_node::start(args, identified, &settings, api, &pki, shutdown, lifetime)
     };
     let agent = match agent.await {
         Ok(agent) => agent,

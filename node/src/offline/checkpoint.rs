@@ -4,7 +4,7 @@
 //! and not the machine. They are only read until a master has listed the pods, and only written afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +27,16 @@ use super::{Offline, PERIOD, keys};
 const RESYNC_PERIOD: Duration = Duration::from_secs(15);
 /// The most that is stored in `/run`, which the container runtime needs too.
 const MAX_VOLATILE_BYTES: usize = 16 << 20;
+const DURABLE_FOLDER: &str = "offline";
 const FIX: &str = "check --offline-key-file, and the free space in the data directory";
 
+/// Whether the agent with this directory has run with `--offline-start`.
+pub fn has_stored_pods(agent_dir: &Path) -> bool {
+    agent_dir.join(DURABLE_FOLDER).exists()
+}
+
 fn durable_path(config: &AgentConfig) -> PathBuf {
-    config.data_dir.join("offline")
+    config.data_dir.join(DURABLE_FOLDER)
 }
 
 fn volatile_path(config: &AgentConfig) -> PathBuf {

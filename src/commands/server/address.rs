@@ -38,6 +38,11 @@ pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     }
 }
 
+/// Where this machine reaches the API once it listens.
+pub(super) fn local(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
+    control_plane::local_address(listen(args, advertised))
+}
+
 fn fixed(args: &ServerArgs) -> Option<IpAddr> {
     machine::fixed_address(args.advertise_address, args.bind_address)
 }

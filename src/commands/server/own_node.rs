@@ -1,31 +1,94 @@
 //! The node agent of a master. It is a client of the API like any other, and its failure never ends the master.
 
+use std::net::SocketAddr;
+
 use anyhow::{Result, anyhow};
+use cluster_settings::ClusterSettings;
 use control_plane::ControlPlane;
 use node::{AgentConfig, Identity, Pem};
+use pki::Pki;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::Identified;
+use super::{Identified, Lifetime, Opened, address};
 use crate::cli::ServerArgs;
 use crate::data_disk::{VOLUMES, check_links};
 use crate::masters::settings::Current;
 
-/// Runs the agent until `stop`, again whenever it fails. None with `--disable-agent`.
+/// An agent that was started before its master had a quorum.
+pub(super) struct EarlyAgent {
+    pub shutdown: node::Shutdown,
+    /// The settings on the disk at first, and the cluster's once they are known.
+    settings: watch::Sender<ClusterSettings>,
+}
+
+/// Starts the agent of a master that has `--offline-start`, and has stored its pods in an earlier run.
+pub(super) fn start_before_quorum(
+    args: &ServerArgs,
+    identified: &Identified,
+    opened: &Opened,
+    lifetime: &Lifetime,
+) -> Option<EarlyAgent> {
+    let has_pods = node::has_stored_pods(&args.data_dir.join("agent"));
+    if args.disable_agent || !args.agent.offline_start || !has_pods {
+        return None;
+    }
+    let (settings, current) = watch::channel(opened.settings.clone());
+    let server = address::local(args, identified.advertise_address);
+    let config = config(args, identified, &current, server, &opened.pki)
+        .inspect_err(|error| tracing::warn!("the node waits for a quorum: {error:#}"))
+        .ok()?;
+    let shutdown = config.shutdown.clone();
+    let agent = spawn(args, identified, config, &lifetime.shutdown);
+    lifetime.tasks.spawn(agent);
+    Some(EarlyAgent { shutdown, settings })
+}
+
+/// Starts the agent. None with `--disable-agent`, and if it runs already.
 pub(super) fn start(
     args: &ServerArgs,
     identified: &Identified,
     settings: &Current,
     control_plane: &ControlPlane,
+    pki: &Pki,
     shutdown: node::Shutdown,
-    stop: &CancellationToken,
+    lifetime: &Lifetime,
 ) -> Result<Option<JoinHandle<()>>> {
     if args.disable_agent {
         return Ok(None);
     }
-    let mut config = config(args, identified, settings, control_plane)?;
-    config.shutdown = shutdown;
     control_plane.join_pod_network();
+    let stop = lifetime.shutdown.clone();
+    if let Some(early) = &lifetime.early_agent {
+        let forward = forward(settings.clone(), early.settings.clone());
+        lifetime
+            .tasks
+            .spawn(stop.run_until_cancelled_owned(forward));
+        return Ok(None);
+    }
+    let server = control_plane.local_address();
+    let mut config = config(args, identified, settings, server, pki)?;
+    config.shutdown = shutdown;
+    Ok(Some(spawn(args, identified, config, &stop)))
+}
+
+/// Equal settings are not sent, because each change restarts the agent.
+async fn forward(mut from: Current, to: watch::Sender<ClusterSettings>) {
+    from.mark_changed();
+    while from.changed().await.is_ok() {
+        let new = from.borrow_and_update().clone();
+        to.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+    }
+}
+
+/// Runs the agent until `stop`, again whenever it fails.
+fn spawn(
+    args: &ServerArgs,
+    identified: &Identified,
+    config: AgentConfig,
+    stop: &CancellationToken,
+) -> JoinHandle<()> {
     let check = identified.health.check(
         "node-agent",
         "fix the cause (`xebec check` may show it); the agent restarts automatically, and the API is not affected",
@@ -41,22 +104,22 @@ pub(super) fn start(
                 .map_err(|error| anyhow!(health::describe(&error)))
         }
     });
-    Ok(Some(tokio::spawn(supervised)))
+    tokio::spawn(supervised)
 }
 
 fn config(
     args: &ServerArgs,
     identified: &Identified,
     settings: &Current,
-    control_plane: &ControlPlane,
+    server: SocketAddr,
+    pki: &Pki,
 ) -> Result<AgentConfig> {
-    let server = control_plane.local_address();
     let addresses = [
         vec![identified.node_ip],
         args.agent.further_ips(args.node_ip.as_ref()),
     ]
     .concat();
-    let node = control_plane.node_identity(&identified.node_name, &addresses)?;
+    let node = pki.node_identity(&identified.node_name, &addresses)?;
     // Files, so that renewed certificates are used without a restart.
     let identity = |files: &pki::KeyPairFiles| Identity {
         cert: Pem::Path(files.certificate.clone()),

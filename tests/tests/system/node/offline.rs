@@ -130,6 +130,45 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
 }
 
 #[test]
+fn a_masters_pods_start_after_a_reboot_without_a_quorum() -> Result<()> {
+    let (network, keys) = (Network::new()?, tempfile::tempdir()?);
+    let (first, second) = (network.host(10)?, network.host(11)?);
+    let flags = [
+        format!("--advertise-address={}", first.address),
+        "--offline-start".to_owned(),
+        format!("--offline-key-file={}/key", keys.path().display()),
+    ];
+    let mut master = Machine::start(first, "server", "site", &flags)?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let secret = token(&master.kubeconfig(), &["create", "--role=server"])?;
+    let flags = [
+        format!("--advertise-address={}", second.address),
+        format!("--join=https://{}:6443", master.host.address),
+        format!("--token={}", secret.trim()),
+        "--disable-agent".to_owned(),
+    ];
+    let mut other = Machine::start(second, "server", "other", &flags)?;
+    ready_nodes(&other.kubectl()?, 1)?;
+    kubectl.run_with("apply -f -", include_str!("offline/site.yaml"))?;
+    let row = application_works("hello")?;
+    network_is_stored(&master)?;
+
+    other.kill()?;
+    master.restart()?;
+    ensure!(application_works("hello")? == row);
+    kubectl.fail("get nodes --request-timeout=5s", "")?;
+
+    other.spawn()?;
+    eventually("the API is back", TIMEOUT, || {
+        kubectl.run(r#"patch configmap settings -p '{"data":{"greeting":"again"}}'"#)
+    })?;
+    ensure!(application_works("again")? == row);
+    shows(&kubectl, "app:1:true db-0:1:true")?;
+    application_has_started(2)
+}
+
+#[test]
 fn a_node_cannot_both_start_offline_and_fence_itself() -> Result<()> {
     let mut agent = Command::new(binary()?);
     agent.args([

@@ -1,0 +1,40 @@
+//! The tasks of a master that end together, before its store is closed.
+
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::{Identified, Opened, keep_certificates, own_node};
+use crate::cli::ServerArgs;
+use crate::process;
+
+/// What must end before the store is closed, however far a start came: a thread that held it longer than the process
+/// would pull it down in the middle of the process's end.
+#[derive(Default)]
+pub(super) struct Lifetime {
+    pub shutdown: CancellationToken,
+    pub tasks: TaskTracker,
+    pub early_agent: Option<own_node::EarlyAgent>,
+}
+
+impl Lifetime {
+    /// Starts what does not wait for a quorum.
+    pub(super) fn begin(args: &ServerArgs, identified: &Identified, opened: &Opened) -> Lifetime {
+        let mut lifetime = Lifetime::default();
+        keep_certificates(opened.pki.clone(), identified.health.clone(), &lifetime);
+        lifetime.early_agent = own_node::start_before_quorum(args, identified, opened, &lifetime);
+        lifetime
+    }
+
+    /// Does nothing unless the machine shuts down.
+    pub(super) async fn stop_early_pods(&self) {
+        if let Some(agent) = &self.early_agent {
+            process::stop_pods_at_shutdown(&agent.shutdown).await;
+        }
+    }
+
+    pub(super) async fn end(&self) {
+        self.shutdown.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
