@@ -311,14 +311,8 @@ fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<
             desired.memory,
         ),
     ];
-    let more = || rows.iter().filter(|(_, _, _, had, desired)| desired > had);
-    if let Some((name, capacity, _, _, desired)) = more().find(|r| r.4 > r.1) {
-        let message = format!(
-            "Node didn't have enough capacity: {name}, requested: {desired}, capacity: {capacity}"
-        );
-        return Err(waiting("Infeasible", message));
-    }
-    match more().find(|r| r.2.saturating_add(r.4) > r.1) {
+    let mut more = rows.iter().filter(|(_, _, _, had, desired)| desired > had);
+    match more.find(|r| r.2.saturating_add(r.4) > r.1) {
         Some((name, capacity, used, _, desired)) => Err(waiting(
             "Deferred",
             format!(

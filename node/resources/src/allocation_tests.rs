@@ -67,7 +67,7 @@ fn more_is_given_as_far_as_there_is() {
     );
     assert_eq!(
         node.ask(&pod("a", "2", 0, 4)),
-        "400m Infeasible: Node didn't have enough capacity: cpu, requested: 2000, capacity: 1000"
+        "400m Deferred: Node didn't have enough resource: cpu, requested: 2000, used: 500, capacity: 1000"
     );
     assert_eq!(node.ask(&pod("a", "100m", 0, 5)), "100m");
 }
