@@ -123,6 +123,7 @@ pub(crate) async fn watch_nodes(
         .backoff(WatchBackoff::default());
     let mut stream = std::pin::pin!(stream);
     let mut nodes = Nodes::new();
+    let mut is_failing = false;
     while let Some(event) = stream.next().await {
         let is_whole = matches!(
             event,
@@ -144,8 +145,13 @@ pub(crate) async fn watch_nodes(
                 }
                 nodes.remove(&name);
             }
-            Err(error) => tracing::warn!(%error, "failed to watch Nodes; retrying"),
+            Err(error) if is_failing => tracing::debug!(%error, "still cannot watch Nodes"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to watch Nodes; retrying");
+                is_failing = true;
+            }
         }
+        is_failing &= !is_whole;
         if is_whole && listed.borrow().as_ref() != Some(&nodes) {
             listed.send_replace(Some(nodes.clone()));
         }
