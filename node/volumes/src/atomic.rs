@@ -39,7 +39,9 @@ pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()>
         return Ok(());
     }
     let fresh = new_directory(target)?;
-    fill(&target.join(&fresh), files, group)?;
+    let directory = target.join(&fresh);
+    // On a full disk, each retry would otherwise keep whatever space has been freed.
+    fill(&directory, files, group).inspect_err(|_| drop(std::fs::remove_dir_all(&directory)))?;
     let pending = target.join(DATA_NEW);
     let _ = std::fs::remove_file(&pending);
     symlink(&fresh, &pending)?;
@@ -170,6 +172,19 @@ mod tests {
         list.iter()
             .map(|(name, data)| (name.to_string(), file(data)))
             .collect()
+    }
+
+    #[test]
+    fn a_failed_write_leaves_nothing() {
+        let volume = tempfile::tempdir().unwrap();
+        let file = File {
+            data: Vec::new(),
+            mode: 0o644,
+            uid: None,
+        };
+        let conflicting = Files::from(["a", "a/b"].map(|name| (name.to_owned(), file.clone())));
+        assert!(write(volume.path(), &conflicting, None).is_err());
+        assert_eq!(volume.path().read_dir().unwrap().count(), 0);
     }
 
     #[test]
