@@ -18,7 +18,9 @@ start_master() {
 install_agent() {
     local token
     token=$(beside "$MACHINE/package/usr/bin/xebec" token create --kubeconfig "$MACHINE/kubeconfig")
-    run "XEBEC_TOKEN=$token xebec install agent --server https://$MASTER_ADDRESS:$MASTER_PORT --offline-start --swap-behavior LimitedSwap"
+    # An emulated machine's clock falls behind, even during the check that compares it with the master's.
+    run "date --set @$(date +%s) && XEBEC_TOKEN=$token xebec install agent --skip-checks \
+        --server https://$MASTER_ADDRESS:$MASTER_PORT --offline-start --swap-behavior LimitedSwap"
 }
 
 cut_off() {
