@@ -33,6 +33,7 @@ pub async fn monitor(
         tokio::join!(
             report(&store, &server, &check),
             crate::alarms::keep_clearing(&store, quota_bytes),
+            crate::peers::keep_recording(&store, &server),
             share_reserve(&store)
         );
     };

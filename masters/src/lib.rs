@@ -31,6 +31,7 @@ mod member;
 pub mod metrics;
 mod node_name;
 mod options;
+mod peers;
 pub mod pre_shared;
 pub mod quorum;
 pub mod redundancy;

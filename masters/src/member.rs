@@ -13,7 +13,7 @@ use pki::StoreTls;
 use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store, Tcp};
 
 use super::fencing::{Fenced, PeerPort};
-use super::rejoin;
+use super::{peers, rejoin};
 
 /// A store that takes longer to open fails a check.
 const SLOW_OPEN: Duration = Duration::from_secs(5);
@@ -64,10 +64,12 @@ pub(crate) async fn open_verifying(
     mut config: Config,
     timers: Option<Timers>,
     advice: &str,
+    known_peer_urls: Vec<String>,
     health: &Health,
 ) -> Result<Store, OpenError> {
     let mut options = raft_store::Options::default();
     options.hash_check_interval = Some(raft_store::limits::HASH_CHECK_INTERVAL);
+    options.known_peer_urls = known_peer_urls;
     options.recovery_advice = advice.to_owned();
     if let Some(timers) = timers {
         options.fixed_timers = true;
@@ -130,6 +132,9 @@ pub async fn open(
     tls: &StoreTls,
     bootstrap: Bootstrap,
 ) -> Result<Store> {
+    if bootstrap == Bootstrap::Alone {
+        peers::refuse_second_cluster(server)?;
+    }
     let mut config = Config::new(server.join("store"));
     config.name = member.name.to_owned();
     config.bootstrap = bootstrap;
@@ -152,7 +157,13 @@ pub async fn open(
     if let Some(cluster) = raft_store::cluster_id_in(&config.data_dir) {
         member.fenced.admit(server, cluster)?;
     }
-    let opening = open_verifying(config, member.timers, RECOVERY_ADVICE, member.health);
+    let opening = open_verifying(
+        config,
+        member.timers,
+        RECOVERY_ADVICE,
+        peers::recorded(server),
+        member.health,
+    );
     let store = tokio::select! {
         opened = opening => opened.map_err(|error| with_fix(server, error))?,
         error = member.fenced.wait(server) => return Err(error),

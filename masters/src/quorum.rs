@@ -34,7 +34,12 @@ async fn explain(store: &Store, check: &Check) {
         let (members, status) = (store.health().members, store.status());
         let voters = Vec::from_iter(members.iter().filter(|member| store.has_vote(member.id)));
         let responding = voters.iter().filter(|member| member.responds).count();
-        let (cause, fix) = explanation(status.leader.is_some(), responding, voters.len());
+        let (cause, fix) = explanation(
+            status.leader.is_some(),
+            store.awaits_move(),
+            responding,
+            voters.len(),
+        );
         check.fail_with_fix(cause, fix);
         if round % LOG_EVERY == 2 {
             let others = status
@@ -51,6 +56,7 @@ async fn explain(store: &Store, check: &Check) {
 /// Cause and fix. A reset beside a working majority would replace the cluster with this master's older data.
 fn explanation(
     hears_leader: bool,
+    has_moved: bool,
     responding: usize,
     voters: usize,
 ) -> (&'static str, &'static str) {
@@ -59,6 +65,11 @@ fn explanation(
         (
             "this master is catching up with the leader",
             "wait; `xebec status` on another master shows how far it is behind",
+        )
+    } else if has_moved && responding == voters / 2 + 1 {
+        (
+            "this master has a new address, and too few of the other members respond to register it",
+            "start the other members, or give this master its old address; if they are lost for good, see docs/disaster-recovery.md",
         )
     } else if responding > voters / 2 {
         (
@@ -107,9 +118,15 @@ mod tests {
             (false, 1, 3, true),
             (false, 1, 2, true),
         ] {
-            let (_, fix) = explanation(hears_leader, responding, voters);
+            let (_, fix) = explanation(hears_leader, false, responding, voters);
             assert_eq!(fix.contains("reset"), expected, "{fix}");
         }
+    }
+
+    #[test]
+    fn a_master_with_a_new_address_does_not_count_towards_the_majority() {
+        assert!(explanation(false, true, 2, 3).0.contains("new address"));
+        assert!(explanation(false, true, 3, 3).1.starts_with("wait"));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Whether the cluster can lose a master now, from what one member of the store knows of all. Pure but for [`Redundancy::of`].
+//! Whether the cluster can lose a master now, from what one member of the store knows of all. Pure except for [`Redundancy::of`].
 
 #[cfg(test)]
 mod tests;
@@ -43,10 +43,12 @@ pub struct Redundancy {
 
 impl Redundancy {
     pub fn of(store: &Store) -> Self {
-        let (health, listed) = (store.health(), store.status().members);
-        let members = health.members.into_iter().map(|health| {
+        let (health, status) = (store.health(), store.status());
+        let members = health.members.into_iter().map(|mut health| {
             let id = health.id;
-            let named = listed
+            health.responds &= id != status.member_id || !store.awaits_move();
+            let named = status
+                .members
                 .iter()
                 .find(|member| member.id == id && !member.name.is_empty());
             let name = named.map_or_else(|| format!("{id:x}"), |member| member.name.clone());

@@ -120,6 +120,8 @@ pub struct Options {
     pub hash_check_interval: Option<Duration>,
     /// What an operator can do if data is wrong and no healthy majority is left. It is appended to such errors.
     pub recovery_advice: String,
+    /// Peer URLs that other members had lately. A member whose state is unreadable reports a new address of its own there.
+    pub known_peer_urls: Vec<String>,
 }
 
 impl Options {

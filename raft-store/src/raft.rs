@@ -34,11 +34,13 @@ mod witness;
 
 pub use candidacy::Votes;
 pub use integrity::Integrity;
+pub use maintenance::attributes;
 pub use membership::{Change, Facts, check_urls, is_witness, list as list_members};
 pub use node::{Node, Parts, Storage};
 pub use observe::{ApplyWatches, within_term};
 pub use prober::Prober;
 pub use reconfigure::{Reconfigure, best_successor, members_reported};
+pub use relocation::{awaits_move, copy_message, move_is_rejected};
 pub use service::{AboutLease, ClusterInfo, hash_kv};
 pub use state_machine::{Applied, Outputs, StateMachine, load_applied, load_removed, save_applied};
 pub use submit::{Verdict, submit_here, submit_there};

@@ -5,6 +5,7 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/v3_server.go`.
 
 mod alarms;
+mod announce;
 pub(crate) mod auth;
 mod auto_compaction;
 mod bootstrap;

@@ -9,7 +9,7 @@ use kube::{Client, Config};
 
 use crate::cli::ClusterArgs;
 
-pub use failover::{Connection, record_masters, recorded_masters};
+pub use failover::{Connection, record_masters};
 
 impl ClusterArgs {
     /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.

@@ -212,9 +212,6 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
     masters::complete_take_over(server)?;
     let options = args.master_options();
     let bootstrap = masters::begin(&options, server, &member).await?;
-    if bootstrap == raft_store::Bootstrap::Alone {
-        refuse_second_cluster(&args.data_dir, server)?;
-    }
     let settings = settings::expected(&options)?;
     settings::check_address(&options, &settings, identified.advertise_address)?;
     let expected = watch::channel(settings.clone()).1;
@@ -227,21 +224,6 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
         tls,
         settings,
     })
-}
-
-/// A first master that has lost its store would found an empty cluster beside the real one. Nodes would trust it, because it has the
-/// same CA, and would stop their pods.
-fn refuse_second_cluster(data_dir: &Path, server: &Path) -> Result<()> {
-    let identity = server.join("store/store.json");
-    if !identity.exists() && super::cluster::recorded_masters(data_dir).len() > 1 {
-        bail!(
-            "{} is missing, but this master's cluster has other masters. Run `xebec member remove` for this one there, and then \
-             `xebec cluster rejoin --join https://MASTER:6443` here. To create a new cluster instead, remove {}",
-            identity.display(),
-            server.display()
-        );
-    }
-    Ok(())
 }
 
 /// What runs on the store.

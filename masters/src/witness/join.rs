@@ -173,7 +173,7 @@ impl Joined {
         config.block_cache_bytes = BLOCK_CACHE_BYTES;
         config.watch_ring_bytes = WATCH_RING_BYTES;
         let advice = format!("If the masters were restored or reset, {JOIN_AGAIN}");
-        open_verifying(config, timers, &advice, health)
+        open_verifying(config, timers, &advice, Vec::new(), health)
             .await
             .map_err(|error| match error {
                 OpenError::Removed { .. } | OpenError::NotAdded { .. } => {

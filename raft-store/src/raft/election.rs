@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::Candidacy;
 use super::prober::Prober;
-use super::relocation::{has_spare_voter, is_displaced};
+use super::relocation::awaits_move;
 use super::types::{LogId, TypeConfig, Vote};
 use crate::Error;
 
@@ -161,8 +161,7 @@ impl Election {
     }
 
     pub fn may_stand(&self) -> bool {
-        self.prober.integrity.may_vote()
-            && !(is_displaced(&self.prober) && has_spare_voter(&self.prober.raft))
+        self.prober.integrity.may_vote() && !awaits_move(&self.prober)
     }
 
     /// Whether the leader, which may be this member, was in contact within half an election timeout.

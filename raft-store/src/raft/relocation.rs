@@ -13,7 +13,7 @@ use super::prober::Prober;
 use super::query::{Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{StoredMembership, TypeConfig};
-use crate::peer::{Kind, PeerError};
+use crate::peer::{Kind, PeerError, Peers};
 use crate::planted::{Bug, planted};
 use crate::{Error, Leadership, limits};
 
@@ -39,12 +39,17 @@ pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
 }
 
 /// Whether this process is not at the member's registered address.
-pub fn is_displaced(prober: &Prober) -> bool {
+fn is_displaced(prober: &Prober) -> bool {
     let own = &prober.integrity;
     own.may_move
         && prober
             .registered_urls()
             .is_some_and(|urls| urls != own.peer_urls)
+}
+
+/// Whether this process takes no part in Raft until a majority of the others has registered its address.
+pub fn awaits_move(prober: &Prober) -> bool {
+    is_displaced(prober) && has_spare_voter(&prober.raft)
 }
 
 /// The report of the process at a member's registered address, if one responds there.
@@ -115,14 +120,19 @@ pub async fn keep_address(
         let is_cut_off =
             leadership.borrow().leader.is_none() && prober.peers.roster().incarnations.len() > 1;
         if is_cut_off && !own.repairs.is_pending() && is_copy(prober, publish).await {
-            let urls = prober.registered_urls().unwrap_or_default().join(",");
-            own.end(format!(
-                "this data directory is a copy of member {:x}, which still responds at {urls}. If the member is to move here, stop it there first",
-                prober.peers.me.member
-            ));
+            let urls = prober.registered_urls().unwrap_or_default();
+            own.end(copy_message(prober.peers.me.member, &urls));
         }
         tokio::time::sleep(limits::PROBE_INTERVAL).await;
     }
+}
+
+/// Why a copy ends. `urls` are the member's registered ones.
+pub fn copy_message(member: u64, urls: &[String]) -> String {
+    format!(
+        "this data directory is a copy of member {member:x}, which still responds at {}. If the member is to move here, stop it there first",
+        urls.join(",")
+    )
 }
 
 async fn is_copy(prober: &Prober, publish: &Change) -> bool {
@@ -136,17 +146,17 @@ async fn is_copy(prober: &Prober, publish: &Change) -> bool {
     {
         return true;
     }
-    if !is_displaced(prober) {
-        return false;
-    }
-    // Whichever of them leads carries out the change.
+    let members = Vec::from_iter(peers.roster().incarnations.into_keys());
+    is_displaced(prober) && move_is_rejected(peers, members, publish).await
+}
+
+/// Asks the other `members` to register this process's address, which the leader among them does. Returns whether one of them
+/// still reaches another process at the old address.
+pub async fn move_is_rejected(peers: &Peers, mut members: Vec<u64>, publish: &Change) -> bool {
     let body = serde_json::to_vec(publish).expect("a change is JSON");
-    let others = peers
-        .roster()
-        .incarnations
-        .into_keys()
-        .filter(|id| *id != me);
-    let mut asked: FuturesUnordered<_> = others
+    members.retain(|id| *id != peers.me.member);
+    let mut asked: FuturesUnordered<_> = members
+        .into_iter()
         .map(|id| {
             let (link, body) = (peers.link(id), body.clone());
             async move {

@@ -1,5 +1,5 @@
-//! A member with wrong data, before its repair. It runs no Raft, so it cannot vote, and it leaves its data as it is. It only
-//! listens, because it may not even know the others' addresses, until a leader with a healthy majority finds it.
+//! A member with wrong data, before its repair. It runs no Raft, so it cannot vote, and it leaves its data as it is. It
+//! listens until a leader with a healthy majority finds it.
 
 use std::sync::Arc;
 use std::time::Duration;

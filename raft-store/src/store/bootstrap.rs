@@ -146,7 +146,8 @@ fn others(config: &Config, members: &InitialCluster) -> Vec<String> {
     others.map(|(_, url)| url.clone()).collect()
 }
 
-async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<ClusterInfo> {
+/// What the members that respond at these URLs know of their cluster.
+pub async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<ClusterInfo> {
     let asked: FuturesUnordered<_> = urls.iter().map(|url| ask(network, url)).collect();
     let responses: Vec<Option<ClusterInfo>> = asked.collect().await;
     let known = responses.into_iter().flatten();

@@ -29,6 +29,11 @@ impl Store {
         }
     }
 
+    /// Whether this member has a new address, and cannot vote until a majority of the voters has registered it.
+    pub fn awaits_move(&self) -> bool {
+        crate::raft::awaits_move(&self.inner.node.prober)
+    }
+
     /// Whether the member has ended because its data is wrong. Opening it again repairs it.
     pub fn needs_repair(&self) -> bool {
         self.inner.node.prober.integrity.repairs.is_pending()

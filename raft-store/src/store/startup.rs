@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
 
+use super::announce::announce;
 use super::open::assemble;
 use super::{Store, bootstrap};
 use crate::data_dir::{DataDir, Identity};
@@ -92,7 +93,7 @@ impl Startup {
     }
 
     /// The members in the flushed state, if that can be read.
-    fn stored_members(&self) -> Option<Membership> {
+    pub fn stored_members(&self) -> Option<Membership> {
         let (applied, stored) =
             load_applied(&Engine::open_read_only(&self.data_dir.state()).ok()?).ok()?;
         applied.map(|_| stored.membership().clone())
@@ -182,7 +183,11 @@ impl Startup {
             }
             *has_others.insert(true)
         };
-        Ok(await_leader(listeners, &peers, report, goes_on).await)
+        tokio::select! {
+            biased;
+            order = await_leader(listeners, &peers, report, goes_on) => Ok(order),
+            error = announce(self, &peers) => Err(error),
+        }
     }
 }
 

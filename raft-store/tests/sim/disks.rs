@@ -32,7 +32,7 @@ impl World {
         )
     }
 
-    fn delete_segments(&self, at: usize) {
+    pub fn delete_segments(&self, at: usize) {
         self.segments(at)
             .iter()
             .try_for_each(fs::remove_file)
@@ -40,7 +40,7 @@ impl World {
     }
 
     /// A voter to tamper with, and another. The members have been flushed and probed.
-    fn victim_and_observer(&mut self) -> (usize, usize) {
+    pub fn victim_and_observer(&mut self) -> (usize, usize) {
         let voters = self.calm();
         self.pass(1_500);
         self.hosts[voters[0]].tampered = true;

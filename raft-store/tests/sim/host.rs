@@ -198,7 +198,9 @@ async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) 
                 | OpenError::NotAdded { .. }
                 | OpenError::Removed { .. }),
             ) => return set(HostState::Over(error.to_string())),
-            Err(OpenError::Raft(why)) if why.contains("permanently removed") => {
+            Err(OpenError::Raft(why))
+                if why.contains("permanently removed") || why.contains("is a copy") =>
+            {
                 return set(HostState::Over(why));
             }
             Err(error) => {

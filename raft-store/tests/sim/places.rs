@@ -19,6 +19,12 @@ impl World {
         copy
     }
 
+    fn change_address(&mut self, at: usize) {
+        let urls = vec![url(at, self.random.random_range(1..10_000))];
+        let config = &mut self.hosts[at].config;
+        (config.peer_urls, config.listen_peer_urls) = (urls.clone(), urls);
+    }
+
     /// Cuts these hosts off from all others.
     fn isolate(&mut self, room: &[usize]) {
         for other in (0..self.hosts.len()).filter(|at| !room.contains(at)) {
@@ -62,9 +68,7 @@ pub fn relocate(world: &mut World) {
     }
     let at = world.calm()[0];
     world.switch_off(at);
-    let urls = vec![url(at, world.random.random_range(1..10_000))];
-    let config = &mut world.hosts[at].config;
-    (config.peer_urls, config.listen_peer_urls) = (urls.clone(), urls);
+    world.change_address(at);
     world.calm();
     let copy = world.copy_host(at);
     world.isolate(&[at]);
@@ -72,6 +76,39 @@ pub fn relocate(world: &mut World) {
     let keep = world.random.random();
     world.net.heal(keep);
     world.require("the former process ends", |world| world.hosts[at].retired);
+}
+
+/// No leader calls a damaged process that is a copy, has moved, or was removed. None of them may wait for ever.
+pub fn damaged_elsewhere(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let id = world.hosts[at]
+        .store()
+        .expect("it serves")
+        .status()
+        .member_id;
+    if world.may_move {
+        let copy = world.copy_host(at);
+        world.delete_segments(copy);
+        world.require("the copy ends", |world| world.hosts[copy].retired);
+        world.switch_off(at);
+        world.delete_segments(at);
+        world.change_address(at);
+        world.calm();
+        world.pass(1_500);
+    }
+    world.switch_off(at);
+    world.delete_segments(at);
+    world.require_steady_progress(observer);
+    let removed = world.call(
+        observer,
+        |store| async move { store.member_remove(id).await },
+    );
+    world
+        .await_response(&removed, 15_000)
+        .expect("a response")
+        .expect("it is removed");
+    world.switch_on(at);
+    world.require("the removed member ends", |world| world.hosts[at].retired);
 }
 
 /// All members are far apart, lose their leader, and start without knowing the distance.

@@ -9,7 +9,7 @@ use super::{disks, places};
 /// A name, the sizes that the cluster may have, and what is done to it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 8] = [
+const ALL: [Scenario; 9] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -18,6 +18,7 @@ const ALL: [Scenario; 8] = [
     ("witness", &[2], witness),
     ("far-witness", &[2], far_witness),
     ("no-vote-during-repair", &[3], disks::no_vote_during_repair),
+    ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
 /// A name, and what is done to a healthy cluster of three voters or more.

@@ -1,0 +1,66 @@
+//! The peer URLs of the other members, kept beside the store for a start that finds the store lost or unreadable.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_store::Store;
+
+use crate::rejoin;
+
+/// Below `DATA_DIR/server`.
+const FILE: &str = "peers.json";
+const PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{server}/store/store.json is missing, but this master's cluster has other members. Run `xebec member remove` for this one on \
+     another master, and then `{rejoin} --join https://MASTER:6443` here. If no other master serves, see docs/disaster-recovery.md. \
+     To create a new cluster instead, remove {server}",
+    rejoin = rejoin::command(.server)
+)]
+pub struct LostStore {
+    server: PathBuf,
+}
+
+/// A first master that has lost its store would found an empty cluster beside the real one. Nodes would trust it, because it has the
+/// same CA, and would stop their pods.
+pub fn refuse_second_cluster(server: &Path) -> Result<(), LostStore> {
+    match server.join("store/store.json").exists() || recorded(server).is_empty() {
+        true => Ok(()),
+        false => Err(LostStore {
+            server: server.to_owned(),
+        }),
+    }
+}
+
+pub fn recorded(server: &Path) -> Vec<String> {
+    let json = std::fs::read(server.join(FILE)).unwrap_or_default();
+    serde_json::from_slice(&json).unwrap_or_default()
+}
+
+/// Runs until it is dropped.
+pub async fn keep_recording(store: &Store, server: &Path) {
+    loop {
+        let status = store.status();
+        let others = status
+            .members
+            .into_iter()
+            .filter(|member| member.id != status.member_id);
+        let urls = Vec::from_iter(others.flat_map(|member| member.peer_urls));
+        let server = server.to_owned();
+        // A member with an empty log knows nobody until the leader reaches it.
+        if store.has_vote(status.member_id) {
+            let _ = tokio::task::spawn_blocking(move || record(&server, &urls)).await;
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+fn record(server: &Path, urls: &[String]) {
+    if recorded(server) != urls
+        && let Err(error) =
+            atomic_file::write_private(&server.join(FILE), serde_json::json!(urls).to_string())
+    {
+        tracing::debug!(%error, "failed to record the other members' addresses; retrying");
+    }
+}
