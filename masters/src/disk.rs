@@ -17,6 +17,8 @@ const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
     --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
+const FIX_DAMAGE: &str = "a repair needs three voters. With a second master, remove this one there and rejoin it. Otherwise try \
+    `xebec snapshot save` before this master stops, and run `xebec cluster restore` with the newest snapshot";
 const FIX_CORRUPT: &str =
     "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 
@@ -52,7 +54,13 @@ async fn report(store: &Store, server: &Path, check: &Check) {
             let member = members.iter().find(|member| member.id == id);
             member.map_or(format!("{id:x}"), |member| member.name.clone())
         };
-        let own = disk_problem(&store.disk_status(), server);
+        let damage = store.damage().map(|damage| {
+            (
+                format!("the datastore is damaged: {damage}"),
+                FIX_DAMAGE.to_owned(),
+            )
+        });
+        let own = damage.or_else(|| disk_problem(&store.disk_status(), server));
         match own.or_else(|| alarm_problem(&alarms, name)) {
             Some((cause, fix)) => check.fail_with_fix(cause, fix),
             None => check.pass(),

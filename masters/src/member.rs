@@ -178,16 +178,21 @@ pub async fn open(
 
 /// Adds to an error of the store what the operator of a master can do about it.
 fn with_fix(server: &Path, error: OpenError) -> Error {
+    let identity = server.join("store/store.json");
+    let lost_identity = |how: &str| {
+        anyhow::anyhow!(
+            "{} is {how}. If other masters serve, run `xebec member remove` for this one there, and then `{} --join \
+             https://MASTER:6443` here. {RECOVERY_ADVICE}",
+            identity.display(),
+            rejoin::command(server)
+        )
+    };
     match &error {
         OpenError::Removed { .. } | OpenError::AlreadyBootstrapped { .. } => {
             removed(server, &error.to_string())
         }
-        OpenError::Format { path, found, .. } if found == "unreadable" => anyhow::anyhow!(
-            "{} is damaged. If other masters serve, run `xebec member remove` for this one there, and then `{} --join \
-             https://MASTER:6443` here. {RECOVERY_ADVICE}",
-            path.join("store.json").display(),
-            rejoin::command(server)
-        ),
+        OpenError::Format { found, .. } if found.parse::<u64>().is_err() => lost_identity("damaged"),
+        OpenError::NotAStore { entry, .. } if !identity.exists() && (entry.starts_with("log") || entry.starts_with("state")) => lost_identity("missing"),
         OpenError::Listen { .. } => Error::new(error).context(
             "--store-peer-port: is another master running on this address? With 0, no other master can join",
         ),

@@ -236,6 +236,21 @@ impl DataDir {
         Ok(())
     }
 
+    /// Writes the identity back if it was deleted; whether it was.
+    pub fn restore_identity(&self) -> io::Result<bool> {
+        if self.path.join(IDENTITY).try_exists()? {
+            return Ok(false);
+        }
+        write_identity(&self.path, &self.current.lock()).map(|()| true)
+    }
+
+    /// Whether the open state was deleted. RocksDB does not notice that before its next flush.
+    pub fn state_is_deleted(&self) -> bool {
+        let state = self.state();
+        // A snapshot may replace the state meanwhile.
+        matches!(state.join("CURRENT").try_exists(), Ok(false)) && state == self.state()
+    }
+
     /// Replaces a file below the directory, durably and as a whole.
     pub fn write(&self, file: &Path, content: &impl Serialize) -> io::Result<()> {
         let _temporary_file = self.current.lock();
@@ -325,11 +340,22 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let outlived = |part, current| {
-            parse_generation(&name, part).is_some_and(|generation| generation != current)
-        };
-        if outlived(STATE, identity.state_generation) || outlived(LOG, identity.log_generation) {
-            absent(entry.path())?;
+        for (part, current) in [
+            (STATE, identity.state_generation),
+            (LOG, identity.log_generation),
+        ] {
+            if parse_generation(&name, part).is_none_or(|generation| generation == current) {
+                continue;
+            }
+            if generation(path, part, current).exists() {
+                absent(entry.path())?;
+            } else {
+                // The identity may be damaged or from a backup, and this the only data.
+                fs::create_dir_all(path.join(LOST_AND_FOUND))?;
+                let aside = absent(path.join(LOST_AND_FOUND).join(&name))?;
+                fs::rename(entry.path(), &aside)?;
+                tracing::warn!(to = %aside.display(), "moved a directory aside that {IDENTITY} does not name");
+            }
         }
     }
     Ok(())

@@ -277,6 +277,20 @@ impl Repairs {
         }
     }
 
+    /// Writes a deleted identity back, and returns the cause of a repair if the state is deleted. Blocks.
+    pub fn check_directory(&self) -> Option<String> {
+        const CAUSE: &str = "store.json was deleted, and was written back";
+        let (state, is_deleted) = (self.data_dir.state(), self.data_dir.state_is_deleted());
+        let restored = match self.data_dir.restore_identity() {
+            Ok(true) => self.record_local(CAUSE),
+            other => other.map(drop),
+        };
+        if let Err(error) = restored {
+            tracing::error!(%error, "failed to write the deleted store.json back");
+        }
+        is_deleted.then(|| format!("the state database {} was deleted", state.display()))
+    }
+
     /// Removes the marker.
     pub fn clear(&self) -> io::Result<()> {
         fs::remove_file(self.data_dir.path().join(REPAIR))?;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::query::{Condition, LogSummary};
@@ -30,6 +31,8 @@ pub struct Integrity {
     pub peer_urls: Vec<String>,
     pub may_move: bool,
     pub hash_mismatch: AtomicBool,
+    /// Damage of the state that the member goes on with, because the others have no majority without it.
+    pub damage: Mutex<Option<String>>,
     /// The first comparison of hashes is over, and has not ended the member.
     pub verified: watch::Sender<bool>,
     /// Why the member has to end.
@@ -49,6 +52,7 @@ impl Integrity {
             peer_urls,
             may_move: config.peer_urls_may_change,
             hash_mismatch: AtomicBool::new(false),
+            damage: Mutex::default(),
             verified: watch::Sender::new(false),
             ending: watch::Sender::new(None),
             is_ending: AtomicBool::new(false),
@@ -100,7 +104,7 @@ impl Integrity {
         }
     }
 
-    /// Checks every second that the log's files are still there, and that no read has found the state damaged. Never returns.
+    /// Checks every second that the member's files are still there, and that no read has found the state damaged. Never returns.
     pub async fn watch_files(&self, raft: &Raft, view: &ArcSwap<Applied>) {
         loop {
             tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
@@ -123,9 +127,15 @@ impl Integrity {
                 }
                 Ok(Ok(false)) | Err(_) => {}
             }
-            let damage = view.load().snapshot.engine().damage().cloned();
-            if let Some(damage) = damage.filter(|_| has_spare_voter(raft)) {
-                self.end_for_repair(Defect::Unreadable, &damage);
+            let repairs = self.repairs.clone();
+            let deleted = spawn_blocking(move || repairs.check_directory())
+                .await
+                .unwrap_or_default();
+            match deleted.or_else(|| view.load().snapshot.engine().damage().cloned()) {
+                Some(damage) if has_spare_voter(raft) => {
+                    self.end_for_repair(Defect::Unreadable, &damage)
+                }
+                damage => *self.damage.lock() = damage,
             }
             self.flush_members(raft).await;
         }

@@ -34,6 +34,11 @@ impl Store {
         crate::raft::awaits_move(&self.inner.node.prober)
     }
 
+    /// What is wrong with this member's state, if the cluster has too few voters to repair it. Reads of a damaged part fail.
+    pub fn damage(&self) -> Option<String> {
+        self.inner.node.prober.integrity.damage.lock().clone()
+    }
+
     /// Whether the member has ended because its data is wrong. Opening it again repairs it.
     pub fn needs_repair(&self) -> bool {
         self.inner.node.prober.integrity.repairs.is_pending()

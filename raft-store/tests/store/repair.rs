@@ -142,3 +142,28 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     assert_eq!(get(cluster.member(0), "a").await.unwrap().0, value);
     cluster.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_state_and_an_identity_that_are_deleted_while_they_are_open_are_repaired() {
+    let mut cluster = Cluster::found(3).await;
+    put(cluster.member(0), "a", "kept").await;
+    let data = cluster.configs[0].data_dir.clone();
+    fs::remove_file(data.join("store.json")).unwrap();
+    fs::remove_file(data.join("state/CURRENT")).unwrap();
+    let why = within(cluster.member(0).ended()).await;
+    assert!(cluster.member(0).needs_repair(), "{why}");
+    cluster.shutdown(0).await;
+    cluster.start(0).await;
+    assert_eq!(get(cluster.member(0), "a").await.unwrap().0, "kept");
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outdated_identity_deletes_no_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new(dir.path());
+    open(&config).await.shutdown().await;
+    fs::rename(dir.path().join("state"), dir.path().join("state.1")).unwrap();
+    open(&config).await.shutdown().await;
+    assert!(dir.path().join("lost+found/state.1/CURRENT").exists());
+}

@@ -114,6 +114,32 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
 }
 
 #[test]
+fn a_first_master_reports_its_lost_store_and_founds_no_second_cluster() -> Result<()> {
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    is_healthy(&first)?;
+    let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
+    flags.push(format!("--join=https://{}:6443", first.host.address));
+    flags.push(format!("--token={}", secret.trim()));
+    let _second = Machine::start(network.host(12)?, "server", "second", &flags)?;
+    shows(&first, "the cluster has two voters")?;
+    let server = first.data_dir().join("server");
+    eventually("the other member is recorded", WAIT_TIMEOUT, || {
+        Ok(server.join("peers.json").metadata()?)
+    })?;
+
+    std::fs::remove_file(server.join("store/state/CURRENT"))?;
+    shows(&first, "the datastore is damaged")?;
+    first.kill()?;
+    std::fs::remove_dir_all(server.join("store"))?;
+    let printed = run(first.host.command(binary()?).args(&first.arguments), "")?;
+    contains(&printed.stderr, "this master's cluster has other members")?;
+    ensure!(!printed.success && !server.join("store/store.json").exists());
+    Ok(())
+}
+
+#[test]
 fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
