@@ -140,6 +140,20 @@ fn a_first_master_reports_its_lost_store_and_founds_no_second_cluster() -> Resul
 }
 
 #[test]
+fn a_first_master_with_a_virtual_address_waits_for_the_carrier() -> Result<()> {
+    let network = Network::new()?;
+    let host = network.host(11)?;
+    ip(&host, "link add late type veth peer name switch")?;
+    ip(&host, "address add 192.0.2.11/24 dev late")?;
+    ip(&host, "link set late up")?;
+    let flags = ["--disable-agent", "--api-vip=192.0.2.100"].map(str::to_owned);
+    let master = Machine::start(host, "server", "first", &flags)?;
+    shows(&master, "carrier")?;
+    ip(&master.host, "link set switch up")?;
+    is_healthy(&master).map(drop)
+}
+
+#[test]
 fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
