@@ -6,6 +6,7 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use openraft::ChangeMembers;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,31 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         peer_urls: Option<Vec<String>>,
     },
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let (action, id, urls) = match self {
+            Self::Add {
+                id,
+                peer_urls,
+                is_learner: true,
+            } => ("adding the learner", id, Some(peer_urls)),
+            Self::Add { id, peer_urls, .. } => ("adding", id, Some(peer_urls)),
+            Self::AddWitness { id, peer_urls } => ("adding the witness", id, Some(peer_urls)),
+            Self::Remove { id } => ("removing", id, None),
+            Self::Update { id, peer_urls } => ("registering", id, Some(peer_urls)),
+            Self::Promote { id } => ("promoting", id, None),
+            Self::Publish {
+                id,
+                name,
+                peer_urls,
+                ..
+            } => (&*format!("registering {name:?} as"), id, peer_urls.as_ref()),
+        };
+        write!(f, "{action} {id:x}")?;
+        urls.map_or(Ok(()), |urls| write!(f, " at {}", urls.join(",")))
+    }
 }
 
 /// What the leader knows of the members besides their list.

@@ -50,10 +50,7 @@ impl Reconfigure {
             if self.removes_self(&step) {
                 return Err(self.hand_over(raft, &membership, &facts).await);
             }
-            tracing::info!(
-                change = format_args!("{change:x?}"),
-                "changing the cluster's members"
-            );
+            tracing::info!("changing the cluster's members: {change}");
             self.step(raft, step).await?;
         }
         let metrics = raft.server_metrics();
