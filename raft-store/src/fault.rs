@@ -38,7 +38,7 @@ pub(crate) fn before_log_sync() -> io::Result<()> {
         .map_err(|_| io::Error::from_raw_os_error(libc::EIO))
 }
 
-pub use crate::threads::{fill_disk, hang_disk, simulate, slow_disk};
+pub use crate::threads::{fail_writes, fill_disk, hang_disk, simulate, slow_disk};
 
 thread_local! {
     static POWER_IS_LOST: Cell<bool> = const { Cell::new(false) };

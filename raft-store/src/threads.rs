@@ -14,6 +14,7 @@ thread_local! {
     static SLOWNESS: Cell<u32> = const { Cell::new(1) };
     static HUNG: Cell<bool> = const { Cell::new(false) };
     static FULL: Cell<bool> = const { Cell::new(false) };
+    static WRITES_FAIL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Lets members that are opened on this thread from now on use no other.
@@ -39,6 +40,19 @@ pub fn hang_disk(hung: bool) {
 /// Sets whether the simulated disk of what runs next reports that it has no free space.
 pub fn fill_disk(full: bool) {
     FULL.set(full);
+}
+
+/// Sets whether writes to log and state fail for lack of space, on the simulated disk of what runs next.
+pub fn fail_writes(fail: bool) {
+    WRITES_FAIL.set(fail);
+}
+
+/// Fails only on such a simulated disk.
+pub fn simulated_write() -> io::Result<()> {
+    match WRITES_FAIL.get() {
+        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+        false => Ok(()),
+    }
 }
 
 /// The free bytes and inodes of a simulated disk; none for a real one.

@@ -295,6 +295,12 @@ async fn run_simulated(shared: &Shared) {
         shared.simulated_wake.notified().await;
         shared.set_syncing(true);
         threads::wait_for_disk().await;
+        if let Some(disk) = shared.disk.get() {
+            // As the creation of a segment waits, which would block the simulation's only thread.
+            let _ = disk
+                .retry(FOR_LOG, || std::future::ready(threads::simulated_write()))
+                .await;
+        }
         shared.set_syncing(false);
         match &mut *shared.writer.lock() {
             Some(flusher) => flusher.flush_queued(shared),

@@ -185,8 +185,9 @@ impl StateMachine {
         let (data_dir, auth) = (&self.data_dir, &self.mvcc.auth);
         let commit = || {
             std::future::ready(
-                data_dir
-                    .prepare_for(auth)
+                crate::threads::simulated_write()
+                    .map_err(|error| EngineError::Io(error.to_string()))
+                    .and_then(|()| data_dir.prepare_for(auth))
                     .and_then(|()| engine.commit(writes)),
             )
         };

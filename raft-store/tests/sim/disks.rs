@@ -245,6 +245,37 @@ pub fn no_space(world: &mut World) {
     world.require_progress(at);
 }
 
+/// Writes fail with ENOSPC at the leader, then everywhere. Some members crash meanwhile. Nothing is lost, and nobody is repaired.
+pub fn failed_writes(world: &mut World) {
+    let mut voters = world.calm();
+    voters.sort_by_key(|at| Some(*at) != world.leader());
+    let (at, observer) = (voters[0], voters[1]);
+    world.hosts[at].writes_fail = true;
+    world.require("a write waits for space", |world| {
+        world.hosts[at]
+            .store()
+            .is_some_and(|store| store.disk_status().is_waiting)
+    });
+    world.require("another member leads", |world| {
+        world.leader().is_some_and(|leader| leader != at)
+    });
+    world.require_steady_progress(observer);
+    for at in &voters {
+        world.hosts[*at].writes_fail = true;
+    }
+    assert!(
+        world.put(observer, "probe", 0).is_err(),
+        "a write that no disk has is acknowledged"
+    );
+    for at in voters {
+        if world.random.random() {
+            world.switch_off(at);
+        }
+        world.hosts[at].writes_fail = false;
+    }
+    world.calm();
+}
+
 /// Without a healthy majority, a damaged member keeps its data, and one that is being repaired elects nobody.
 pub fn no_vote_during_repair(world: &mut World) {
     let (at, other) = world.victim_and_observer();

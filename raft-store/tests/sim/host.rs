@@ -46,6 +46,8 @@ pub struct Host {
     pub slowness: u32,
     pub disk_hung: bool,
     pub disk_full: bool,
+    /// The reserve is used up as well.
+    pub writes_fail: bool,
     /// Its data was tampered with. A repair of any other host is a violation.
     pub tampered: bool,
     /// As a master does, it serves only once a leader has accepted it and the hashes are compared.
@@ -73,6 +75,7 @@ impl Host {
             slowness: 1,
             disk_hung: false,
             disk_full: false,
+            writes_fail: false,
             tampered: false,
             awaits_leader: false,
             retired: false,
@@ -137,7 +140,8 @@ impl Host {
         }
         fault::slow_disk(self.slowness);
         fault::hang_disk(self.disk_hung);
-        fault::fill_disk(self.disk_full);
+        fault::fill_disk(self.disk_full || self.writes_fail);
+        fault::fail_writes(self.writes_fail);
         // A host that stood still, or had nothing to do, finds that time has passed.
         let now = self.now.max(self.target - self.rate);
         self.idle_until

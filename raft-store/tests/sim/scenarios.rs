@@ -25,7 +25,7 @@ const ALL: [Scenario; 9] = [
 type Lasting = (&'static str, fn(&mut World));
 
 /// Faults that last until the cluster has coped with them. Random runs draw from them, and each is a scenario as well.
-pub const LASTING: [Lasting; 12] = [
+pub const LASTING: [Lasting; 13] = [
     ("revert", disks::revert),
     ("restore-all", disks::restore_all),
     ("remove-log", disks::remove_log),
@@ -34,6 +34,7 @@ pub const LASTING: [Lasting; 12] = [
     ("unlink", disks::unlink),
     ("hang", disks::hang),
     ("no-space", disks::no_space),
+    ("failed-writes", disks::failed_writes),
     ("clone", places::clone),
     ("move", places::relocate),
     ("distance", places::distance),
