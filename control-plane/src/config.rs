@@ -60,6 +60,8 @@ pub struct ControlPlaneConfig {
     pub version: String,
     /// The cluster id of the store, which every restore and reset changes; 0 before the store is open.
     pub store_cluster_id: u64,
+    /// Keeps a restored copy from calling the original's webhooks and pods.
+    pub isolation: dialer::Isolation,
     /// The checks of this master; its node has its own.
     pub health: Health,
 }

@@ -341,6 +341,7 @@ async fn start_api(
         },
     )?;
     let is_master = config.test.is_none();
+    let isolation = config.isolation.clone();
     let api_config = Config {
         listen: is_master.then_some(config.listen),
         tls: Some(pki.server_tls_config()?),
@@ -358,7 +359,10 @@ async fn start_api(
         documents: security.openid_documents().into(),
         extensions,
         health: config.health.clone(),
-        security: Box::new(|inside| security.build(inside)),
+        security: Box::new(|inside| {
+            inside.dialer.isolate(isolation);
+            security.build(inside)
+        }),
     };
     let api = ApiServer::start(api_config, store).await?;
     if !is_master && !config.is_api_only() {

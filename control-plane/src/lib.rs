@@ -22,6 +22,7 @@ pub use api_machinery::Schedule;
 pub use config::{ControlPlaneConfig, TestConfig};
 pub use control_plane::{ControlPlane, ControlPlaneError, certificates, local_address};
 pub use controllers::{AutoscalingOptions, ControllerList};
+pub use dialer::Isolation;
 pub use endpoints::LivingMasters;
 pub use leader::Leadership;
 pub use scheduler::Configuration as SchedulerConfiguration;

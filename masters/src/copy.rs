@@ -1,9 +1,10 @@
 //! A cluster that was restored as a copy has the original's CA, so the original's machines would obey it. Before its API starts, it
 //! forgets where they are (ADR 0098).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use control_plane::Isolation;
 use raft_store::{DeleteRangeRequest, KeyRange, RangeRequest, Store};
 use serde_json::Value;
 
@@ -28,6 +29,11 @@ const ADDRESS_FIELDS: [(&str, &str, &str); 3] = [
 /// Whether the master in `server` belongs to a copy.
 pub fn is_copy(server: &Path) -> bool {
     server.join(FILE).exists()
+}
+
+/// In effect until the copy is promoted.
+pub fn isolation(server: PathBuf) -> Isolation {
+    Isolation::when(move || is_copy(&server))
 }
 
 pub(crate) fn mark(server: &Path, copy: bool) -> Result<()> {

@@ -552,6 +552,7 @@ fn control_plane_config(
         default_tolerations: args.node_loss.default_tolerations(),
         version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),
         store_cluster_id,
+        isolation: masters::copy::isolation(args.data_dir.join("server")),
         health: identified.health.clone(),
     }
 }

@@ -118,6 +118,9 @@ impl Connector {
     /// # Errors
     /// When nothing is ready behind a Service, or what is there is not reached or not trusted.
     pub async fn open(&self) -> Result<TlsStream<Stream>, Failure> {
+        if let Location::Host(..) = &*self.location {
+            self.dialer.admit_host(&self.location.server_name())?;
+        }
         let stream = match &*self.location {
             Location::Host(host, port) => match &self.proxy {
                 Some(proxy) => self.through(proxy).await?,
@@ -129,7 +132,10 @@ impl Connector {
                 port,
             } => match self.dialer.external_name(namespace, name) {
                 // Whoever may write Services does not choose what listens on this machine alone.
-                Some(host) => by_name(&host, *port, AllowedAddress::is_for_proxy).await?,
+                Some(host) => {
+                    self.dialer.admit_host(&host)?;
+                    by_name(&host, *port, AllowedAddress::is_for_proxy).await?
+                }
                 None => {
                     let target = self.dialer.service(namespace, name, *port);
                     let target = target.map_err(|status| status.message)?;

@@ -21,6 +21,8 @@ pub(crate) enum DialFailure {
     Direct(Error),
     #[error(transparent)]
     Tunnel(TunnelError),
+    #[error(transparent)]
+    Isolated(#[from] crate::isolation::Isolated),
     /// Every route failed, in this order.
     #[error("{}", joined(.0))]
     All(Vec<DialFailure>),

@@ -9,6 +9,7 @@ mod address;
 mod client;
 mod dial;
 mod error;
+mod isolation;
 mod proxy;
 mod service;
 mod skip_verify;
@@ -18,8 +19,8 @@ mod tunnels;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_client::ObjectReader;
@@ -37,6 +38,7 @@ use tunnels::Tunnels;
 pub use address::AllowedAddress;
 pub use client::{Connector, Location, cause};
 pub use error::DialError;
+pub use isolation::Isolation;
 pub use proxy::ProxySettings;
 pub use service::is_address_of;
 pub use skip_verify::skip_verify_config;
@@ -76,6 +78,7 @@ pub struct Dialer {
     reader: Arc<dyn ObjectReader>,
     tunnels: Tunnels,
     only_tunnels: AtomicBool,
+    isolation: OnceLock<Isolation>,
     /// Whether a node's agent has connected this machine with the network of pods.
     in_pod_network: AtomicBool,
 }
@@ -86,6 +89,7 @@ impl Dialer {
             reader,
             tunnels: Tunnels::default(),
             only_tunnels: AtomicBool::new(false),
+            isolation: OnceLock::new(),
             in_pod_network: AtomicBool::new(false),
         }
     }
@@ -120,6 +124,7 @@ impl Dialer {
 
     /// Selects the route: direct, the node's tunnel, or whichever of the two connects first.
     async fn dial(&self, target: &Target) -> Result<Stream, DialFailure> {
+        self.admit_node(&target.node)?;
         let address = target.address();
         if target.node.is_empty() {
             return dial::direct(address).await.map_err(DialFailure::Direct);

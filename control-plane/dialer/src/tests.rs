@@ -188,3 +188,25 @@ async fn a_service_that_stands_for_a_name_leads_to_no_server_of_this_machine() {
     let refused = connector.open().await.err().expect("refused");
     assert_eq!(refused.to_string(), "no such host");
 }
+
+#[tokio::test]
+async fn a_copy_connects_only_to_its_own_nodes() {
+    let objects = Objects::default();
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]});
+    objects.put(
+        "",
+        "nodes",
+        json!({"metadata": {"name": "own"}, "status": status}),
+    );
+    objects.put("", "nodes", json!({"metadata": {"name": "original"}}));
+    let dialer = Dialer::new(Arc::new(objects));
+    dialer.isolate(Isolation::when(|| true));
+    let address = server("pod").await;
+    for (node, connects) in [("own", true), ("original", false), ("", false)] {
+        assert_eq!(
+            dialer.connect(&target(node, address)).await.is_ok(),
+            connects,
+            "{node}"
+        );
+    }
+}

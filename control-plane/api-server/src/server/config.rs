@@ -23,7 +23,7 @@ pub struct Inside {
     pub backend: Arc<dyn Backend>,
     pub interfaces: Arc<dyn ObjectInterfaces>,
     /// Dials webhooks.
-    pub(crate) dialer: Arc<Dialer>,
+    pub dialer: Arc<Dialer>,
 }
 
 /// Authentication, authorization, admission, and the handlers of kinds that are not stored.

@@ -58,6 +58,33 @@ fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
     run(command.arg("--data-dir").arg(data_dir), "")
 }
 
+/// Restores the newest snapshot under another name, and runs it until it has saved snapshots of its own.
+fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()> {
+    command(&format!("cluster restore latest --token {token}"), s3, data)?.ok()?;
+    let own = format!(
+        "server --disable-agent --node-name=drill --advertise-address=127.0.0.1 --store-peer-port=0 --store-client-port=0 --https-port={}",
+        free_port()?
+    );
+    let mut server = Command::new(binary()?);
+    server
+        .args(own.split(' '))
+        .args(flags)
+        .arg("--data-dir")
+        .arg(data);
+    let copy = Process::start(&mut server, &data.join("log"))?;
+    eventually("the copy keeps its snapshots", WAIT_TIMEOUT, || {
+        let listed = command("snapshot list", &[], data)?.ok()?;
+        ensure!(
+            listed.lines().filter(|row| row.contains("drill")).count() > 1,
+            "{listed}"
+        );
+        let status = xebec(&data.join("server/admin.kubeconfig"), &["status"]);
+        contains(&format!("{status:?}"), "uploads no snapshot")
+    })?;
+    copy.kill()?;
+    Ok(())
+}
+
 #[test]
 fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
@@ -108,6 +135,10 @@ fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
     cluster.kill()?;
     let token = std::fs::read_to_string(data.join("server/token"))?;
     std::fs::remove_dir_all(data.join("server"))?;
+    let before = names()?;
+    let flags = [&s3[..], &schedule].concat();
+    run_copy(&s3, &flags, token.trim(), &storage.path().join("copy"))?;
+    ensure!(names()? == before, "the copy has changed the bucket");
     contains(
         &command("cluster restore absent", &s3, &data)?.stderr,
         "has no snapshot",

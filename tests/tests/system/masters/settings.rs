@@ -9,6 +9,16 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NODE: &str = r#"{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "worker"},
     "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.7"}]}}"#;
 
+const WEBHOOK: &str = r#"{"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+    "metadata": {"name": "outside"}, "webhooks": [{"name": "outside.example.org", "clientConfig": {"url": "https://HOST:9443"},
+    "sideEffects": "None", "admissionReviewVersions": ["v1"],
+    "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["resourcequotas"]}]}]}"#;
+
+fn webhook_fails(master: &mut Machine, cause: &str) -> Result<()> {
+    let created = master.kubectl()?.run("create quota a --hard=pods=1");
+    contains(&format!("{created:?}"), cause)
+}
+
 fn prepare(network: &Network, last: u8, name: &str, flags: &str) -> Result<Machine> {
     let flags = flags.split_whitespace().chain(["--disable-agent"]);
     Machine::prepare(
@@ -110,6 +120,11 @@ fn a_copy_leaves_the_original_alone_until_it_is_promoted() -> Result<()> {
     original
         .kubectl()?
         .run_with("create --validate=false -f -", NODE)?;
+    // Nothing listens at that port of the original, so a call that is made is refused.
+    let webhook = WEBHOOK.replace("HOST", &original.host.address.to_string());
+    original
+        .kubectl()?
+        .run_with("create --validate=false -f -", &webhook)?;
     let knows_node = |master: &mut Machine| {
         anyhow::Ok(
             master
@@ -136,6 +151,7 @@ fn a_copy_leaves_the_original_alone_until_it_is_promoted() -> Result<()> {
         start(&mut copy)?;
         shows(&copy, "api-vip <none> restore as a copy")?;
         ensure!(knows_node(&mut original)? && !knows_node(&mut copy)?);
+        webhook_fails(&mut copy, "is a restored copy")?;
     }
     contains(
         &format!("{:?}", on(&copy, "cluster promote")),
@@ -160,6 +176,7 @@ fn a_copy_leaves_the_original_alone_until_it_is_promoted() -> Result<()> {
 
     original.kill()?;
     on(&copy, "cluster promote")?;
+    webhook_fails(&mut copy, "connection refused")?;
     eventually("the copy has the address", WAIT_TIMEOUT, || {
         contains(
             &run(copy.host.command("ip").arg("address"), "")?.ok()?,
