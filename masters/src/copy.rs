@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
 use control_plane::Isolation;
 use raft_store::{DeleteRangeRequest, KeyRange, RangeRequest, Store};
 use serde_json::Value;
 
-use crate::{heartbeat, json_key};
+use crate::heartbeat;
+use crate::json_key::{self, KeyError};
 
 /// Exists below `DATA_DIR/server` while the cluster is a copy, for commands that do not ask the store.
 pub(crate) const FILE: &str = "copy";
@@ -36,7 +36,7 @@ pub fn isolation(server: PathBuf) -> Isolation {
     Isolation::when(move || is_copy(&server))
 }
 
-pub(crate) fn mark(server: &Path, copy: bool) -> Result<()> {
+pub(crate) fn mark(server: &Path, copy: bool) -> Result<(), atomic_file::Error> {
     match (is_copy(server), copy) {
         (false, true) => atomic_file::write_private(&server.join(FILE), "")?,
         (true, false) => atomic_file::remove(&server.join(FILE))?,
@@ -46,7 +46,7 @@ pub(crate) fn mark(server: &Path, copy: bool) -> Result<()> {
 }
 
 /// Removes the addresses of the original's nodes, load balancers and masters. Nothing else may write meanwhile.
-pub(crate) async fn detach(store: &Store) -> Result<()> {
+pub(crate) async fn detach(store: &Store) -> Result<(), KeyError> {
     for (prefix, parent, field) in ADDRESS_FIELDS {
         edit(store, prefix, |object| {
             object
@@ -82,13 +82,13 @@ async fn edit(
     store: &Store,
     prefix: &'static str,
     change: impl Fn(&mut Value) -> Option<()>,
-) -> Result<()> {
+) -> Result<(), KeyError> {
     let request = RangeRequest {
         range: KeyRange::prefix(prefix),
         ..RangeRequest::default()
     };
     for kv in store.range(request).await?.kvs {
-        let mut object = serde_json::from_slice(&kv.value)?;
+        let mut object = json_key::decode(&kv.key, &kv.value)?;
         if change(&mut object).is_some() {
             json_key::put(store, kv.key, kv.mod_revision, &object).await?;
         }

@@ -7,10 +7,9 @@ mod notice;
 mod notify;
 mod peer_port;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use anyhow::{Result, anyhow, ensure};
 use tokio::sync::watch;
 
 use notice::{Key, Notice};
@@ -19,6 +18,23 @@ pub use peer_port::PeerPort;
 
 /// The notice that stopped this master, below `DATA_DIR/server`.
 pub const FILE: &str = "left-out.json";
+
+/// A restore or reset has replaced this master's cluster with the one at `api`.
+#[derive(Debug, thiserror::Error)]
+pub enum LeftOut {
+    #[error(
+        "the cluster was restored or reset without this master, and now runs at {api}. This master's data are outdated, so it does \
+         not serve. To make it a master again, run `{}` on this machine",
+        super::rejoin::command(.server)
+    )]
+    Outdated { api: String, server: PathBuf },
+    #[error(
+        "the cluster was restored or reset already, and runs at {api}: run `{}` here. If that cluster is lost too, delete {} and try again",
+        super::rejoin::command(.server),
+        .server.join(FILE).display()
+    )]
+    SecondReset { api: String, server: PathBuf },
+}
 
 /// Whether this master was left out. Clones share it.
 #[derive(Clone, Default)]
@@ -42,17 +58,17 @@ enum Response {
 
 impl Fenced {
     /// Takes notices for this cluster from now on. An error if one has ended it before.
-    pub fn admit(&self, server: &Path, cluster: u64) -> Result<()> {
+    pub fn admit(&self, server: &Path, cluster: u64) -> Result<(), LeftOut> {
         self.cluster.get_or_init(|| cluster);
-        shown(server, cluster).map_or(Ok(()), |notice| Err(last_log_lines(server, &notice)))
+        shown(server, cluster).map_or(Ok(()), |notice| Err(outdated(server, &notice)))
     }
 
     /// Returns when this master must stop, with what it says then.
-    pub async fn wait(&self, server: &Path) -> anyhow::Error {
+    pub async fn wait(&self, server: &Path) -> LeftOut {
         let mut notices = self.notice.subscribe();
         let notice = notices.wait_for(Option::is_some).await.ok();
         let notice = notice.and_then(|notice| notice.clone());
-        last_log_lines(server, &notice.expect("`self` holds the sender"))
+        outdated(server, &notice.expect("`self` holds the sender"))
     }
 
     /// Acts on a signed notice. Writes a file.
@@ -89,26 +105,20 @@ pub fn successor(server: &Path) -> Option<String> {
 }
 
 /// A second reset would make a second cluster.
-pub fn refuse_reset(server: &Path, cluster: u64) -> Result<()> {
-    let api = shown(server, cluster).map(|notice| notice.api);
-    ensure!(
-        api.is_none(),
-        "the cluster was restored or reset already, and runs at {}: run `{}` here. If that cluster is lost too, delete {} \
-         and try again",
-        api.unwrap_or_default(),
-        super::rejoin::command(server),
-        server.join(FILE).display()
-    );
-    Ok(())
+pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
+    shown(server, cluster).map_or(Ok(()), |notice| {
+        Err(LeftOut::SecondReset {
+            api: notice.api,
+            server: server.to_owned(),
+        })
+    })
 }
 
-fn last_log_lines(server: &Path, notice: &Notice) -> anyhow::Error {
-    anyhow!(
-        "the cluster was restored or reset without this master, and now runs at {}. This master's data are outdated, so it \
-         does not serve. To make it a master again, run `{}` on this machine",
-        notice.api,
-        super::rejoin::command(server)
-    )
+fn outdated(server: &Path, notice: &Notice) -> LeftOut {
+    LeftOut::Outdated {
+        api: notice.api.clone(),
+        server: server.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! A key of the store that holds JSON, and is changed by compare-and-swap.
 
-use anyhow::{Context, Result};
 use bytes::Bytes;
 use raft_store::{
     Compare, CompareOp, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, Store,
@@ -9,8 +8,29 @@ use raft_store::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    #[error(transparent)]
+    Store(#[from] raft_store::Error),
+    #[error("{} in the store is damaged", .key.escape_ascii())]
+    Damaged {
+        key: Bytes,
+        source: serde_json::Error,
+    },
+}
+
+pub fn decode<T: DeserializeOwned>(key: &Bytes, value: &[u8]) -> Result<T, KeyError> {
+    serde_json::from_slice(value).map_err(|source| KeyError::Damaged {
+        key: key.clone(),
+        source,
+    })
+}
+
 /// The revision of the key's last change, and its value.
-pub async fn get<T: DeserializeOwned>(store: &Store, key: Bytes) -> Result<Option<(i64, T)>> {
+pub async fn get<T: DeserializeOwned>(
+    store: &Store,
+    key: Bytes,
+) -> Result<Option<(i64, T)>, KeyError> {
     let request = RangeRequest {
         range: KeyRange::single(key),
         ..RangeRequest::default()
@@ -18,9 +38,7 @@ pub async fn get<T: DeserializeOwned>(store: &Store, key: Bytes) -> Result<Optio
     let Some(kv) = store.range(request).await?.kvs.pop() else {
         return Ok(None);
     };
-    let value = serde_json::from_slice(&kv.value)
-        .with_context(|| format!("{} in the store is damaged", kv.key.escape_ascii()))?;
-    Ok(Some((kv.mod_revision, value)))
+    Ok(Some((kv.mod_revision, decode(&kv.key, &kv.value)?)))
 }
 
 /// Returns false if the key has changed since `revision`, which is 0 for a key that did not exist.
@@ -29,7 +47,7 @@ pub async fn put(
     key: Bytes,
     revision: i64,
     value: &(impl Serialize + Sync),
-) -> Result<bool> {
+) -> Result<bool, raft_store::Error> {
     let request = TxnRequest {
         compare: vec![Compare {
             range: KeyRange::single(key.clone()),
@@ -38,7 +56,7 @@ pub async fn put(
         }],
         success: vec![RequestOp::Put(PutRequest {
             key,
-            value: serde_json::to_vec(value)?.into(),
+            value: serde_json::to_vec(value).expect("the value is JSON").into(),
             ..PutRequest::default()
         })],
         ..TxnRequest::default()

@@ -1,7 +1,8 @@
 //! masters: what makes a server one of several masters: its member of the store, how it joins, backups, restore and reset.
 //!
 //! It connects the store's membership with the cluster's certificates and the API; the rules of either are theirs. It must not know
-//! the command line, which the binary turns into [`Options`]. Its errors are messages for an operator, so they are `anyhow` chains.
+//! the command line, which the binary turns into [`Options`]. Decisions have typed errors. Procedures such as a join or a restore
+//! only report to an operator which step failed, as an `anyhow` chain.
 //!
 //! A new master finds the cluster by the hash in its token and calls `POST /xebec/masters`. It receives the files that all masters
 //! share (`bundle`), encrypted with the token's secret; its member starts as a learner and votes once it has caught up. The store

@@ -166,11 +166,11 @@ pub async fn open(
     );
     let store = tokio::select! {
         opened = opening => opened.map_err(|error| with_fix(server, error))?,
-        error = member.fenced.wait(server) => return Err(error),
+        error = member.fenced.wait(server) => return Err(error.into()),
     };
     if let Err(error) = member.fenced.admit(server, store.status().cluster_id) {
         store.shutdown().await;
-        return Err(error);
+        return Err(error.into());
     }
     log_new_address(&store, &member.to_store_member().peer_urls);
     Ok(store)
@@ -252,7 +252,7 @@ pub fn warn_about_two(store: &Store) {
 pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     tokio::select! {
         why = store.ended() => removed(server, &why),
-        error = fenced.wait(server) => error,
+        error = fenced.wait(server) => error.into(),
     }
 }
 

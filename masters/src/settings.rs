@@ -2,6 +2,7 @@
 //! the store. `cluster.json` is a copy for what precedes the quorum, and all there is until the first change.
 
 mod api;
+mod error;
 pub(crate) mod last_start;
 mod record;
 
@@ -10,7 +11,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
 use atomic_file::write_private;
 use bytes::Bytes;
 use cluster_settings::{ClusterSettings, Values};
@@ -24,6 +24,8 @@ use crate::Options;
 use crate::version::Version;
 use crate::{copy, json_key};
 pub use api::{Api, Listing, PATH};
+use error::Result;
+pub use error::SettingsError;
 pub(crate) use last_start::LastStart;
 use record::Start;
 pub use record::{Change, Record, Setting};
@@ -57,11 +59,10 @@ pub fn expected(options: &Options) -> Result<ClusterSettings> {
 
 /// Refuses a new cluster whose ranges contain its master, and a master that the Service `kubernetes` could not lead to.
 pub fn check_address(options: &Options, settings: &ClusterSettings, own: IpAddr) -> Result<()> {
-    ensure!(
-        own.is_ipv6() || !settings.prefers_ipv6(),
-        "--advertise-address: {own} is not of the primary family of --service-cidr {}: give an IPv6 address",
-        settings.service_cidrs[0]
-    );
+    if own.is_ipv4() && settings.prefers_ipv6() {
+        let range = settings.service_cidrs[0].to_string();
+        return Err(SettingsError::OtherFamily { own, range });
+    }
     if read(&options.data_dir.join("server"))?.is_none() {
         settings.check_outside("advertise-address", own)?;
         check_node_addresses(options, settings)?;
@@ -80,10 +81,9 @@ fn check_node_addresses(options: &Options, settings: &ClusterSettings) -> Result
 pub fn check_join(flags: &Values, server: &Path) -> Result<()> {
     if let Some(settings) = read(server)? {
         let wanted = settings.with_flags(flags, &Values::new())?;
-        ensure!(
-            wanted.service_cidrs == settings.service_cidrs,
-            "--cluster-cidr, --service-cidr: a joining master cannot add an address family; add it on a running master first"
-        );
+        if wanted.service_cidrs != settings.service_cidrs {
+            return Err(SettingsError::FamilyAtJoin);
+        }
     }
     Ok(())
 }
@@ -107,8 +107,9 @@ pub async fn decide(
         let before = record.settings.clone();
         record.start(&start, Timestamp::now())?;
         if record.settings != before {
-            if let Some(why) = versions.require(&CHANGES_SINCE, "changes of the network") {
-                bail!("{}: {why}", differing(&before, &record.settings));
+            if let Some(reason) = versions.require(&CHANGES_SINCE, "changes of the network") {
+                let flags = differing(&before, &record.settings);
+                return Err(SettingsError::OlderMaster { flags, reason });
             }
             check_node_addresses(options, &record.settings)?;
         }
@@ -116,7 +117,7 @@ pub async fn decide(
     };
     let record = match update(store, &saved, apply_flags).await {
         // The API must start, so that objects can be deleted.
-        Err(error) if matches!(error.downcast_ref(), Some(Error::NoSpace)) => {
+        Err(SettingsError::Store(Error::NoSpace)) => {
             tracing::warn!(
                 "the store is out of space: changed flags of cluster settings take effect at this master's next start"
             );
@@ -182,9 +183,7 @@ pub(crate) fn restored(
 ) -> Result<Option<Bytes>> {
     let saved = read(server)?;
     let mut record: Record = match (stored, &saved) {
-        (Some(json), _) => {
-            serde_json::from_slice(&json).context("the stored settings are damaged")?
-        }
+        (Some(json), _) => json_key::decode(&KEY, &json)?,
         (None, Some(saved)) => Record::new(saved.clone()),
         (None, None) => return Ok(None),
     };
@@ -196,7 +195,11 @@ pub(crate) fn restored(
     if let Some(peer_urls) = original {
         record.become_copy(peer_urls, Timestamp::now());
     }
-    Ok(Some(serde_json::to_vec(&record)?.into()))
+    Ok(Some(
+        serde_json::to_vec(&record)
+            .expect("settings are JSON")
+            .into(),
+    ))
 }
 
 /// A copy fails its check only if it lacks an address at which clients of the original would look for it.
@@ -245,10 +248,10 @@ pub async fn follow(
     copy_check: Check,
 ) {
     while let Err(error) = follow_once(&store, &server, &current, &copy_check).await {
-        if matches!(error.downcast_ref(), Some(Error::Stopped)) {
+        if matches!(error, SettingsError::Store(Error::Stopped)) {
             return;
         }
-        let error = format!("{error:#}");
+        let error = health::describe(&error);
         tracing::warn!(error, "failed to watch the cluster's settings; retrying");
         tokio::time::sleep(RETRY).await;
     }
@@ -273,7 +276,10 @@ async fn follow_once(
             save(&settings, server)?;
             copy::mark(server, record.original.is_some())?;
         }
-        ensure!(changes.next().await.is_ok(), "the watch ended");
+        changes
+            .next()
+            .await
+            .map_err(|_| SettingsError::WatchEnded)?;
     }
 }
 
@@ -282,7 +288,7 @@ pub fn save(settings: &ClusterSettings, server: &Path) -> Result<()> {
     if read(server)?.as_ref() == Some(settings) {
         return Ok(());
     }
-    let text = serde_json::to_vec_pretty(settings)?;
+    let text = serde_json::to_vec_pretty(settings).expect("settings are JSON");
     Ok(write_private(&server.join(FILE), &text)?)
 }
 
@@ -296,8 +302,8 @@ fn read(server: &Path) -> Result<Option<ClusterSettings>> {
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+        Err(source) => return Err(SettingsError::Read { path, source }),
     };
     let settings = serde_json::from_slice(&bytes);
-    settings.with_context(|| format!("{} is damaged", path.display()))
+    settings.map_err(|source| SettingsError::DamagedFile { path, source })
 }

@@ -1,10 +1,21 @@
 //! Versions of Xebec: which may follow which, and what each one brought that the one before cannot handle. Pure.
 
-use anyhow::{Result, ensure};
 pub use semver::Version;
 
 /// The first release, which records its version nowhere.
 pub const FIRST: Version = Version::new(0, 1, 0);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{from} cannot change to {to} in one step: upgrades of a running cluster and rollbacks go one minor version at a time; go to \
+     {major}.{minor} first"
+)]
+pub struct SkippedVersion {
+    from: Version,
+    to: Version,
+    major: u64,
+    minor: u64,
+}
 
 /// This program's.
 pub fn own() -> Version {
@@ -12,7 +23,7 @@ pub fn own() -> Version {
 }
 
 /// Refuses stopped data that `to` cannot open: those of every earlier version open, those of the next minor version too.
-pub fn check_data(last_used_by: &Version, to: &Version) -> Result<()> {
+pub fn check_data(last_used_by: &Version, to: &Version) -> Result<(), SkippedVersion> {
     match last_used_by <= to {
         true => Ok(()),
         false => check_step(last_used_by, to),
@@ -20,7 +31,7 @@ pub fn check_data(last_used_by: &Version, to: &Version) -> Result<()> {
 }
 
 /// Refuses a change of a running cluster by more than one minor version, up or down.
-pub fn check_step(from: &Version, to: &Version) -> Result<()> {
+pub fn check_step(from: &Version, to: &Version) -> Result<(), SkippedVersion> {
     let (low, high) = (from.min(to), from.max(to));
     let between = match high.major - low.major {
         0 if high.minor - low.minor <= 1 => None,
@@ -29,13 +40,14 @@ pub fn check_step(from: &Version, to: &Version) -> Result<()> {
         1 if high.minor == 0 => None,
         _ => Some((low.major + 1, 0)),
     };
-    let (major, minor) = between.unwrap_or_default();
-    ensure!(
-        between.is_none(),
-        "{from} cannot change to {to} in one step: upgrades of a running cluster and rollbacks go one minor version at a time; go \
-         to {major}.{minor} first"
-    );
-    Ok(())
+    between.map_or(Ok(()), |(major, minor)| {
+        Err(SkippedVersion {
+            from: from.clone(),
+            to: to.clone(),
+            major,
+            minor,
+        })
+    })
 }
 
 /// Something in the store that masters before a version cannot read.

@@ -90,7 +90,7 @@ impl ServerArgs {
 
     /// The cluster's settings as far as this machine knows them. Refuses flags that contradict them.
     pub fn expected_settings(&self) -> anyhow::Result<ClusterSettings> {
-        settings::expected(&self.master_options())
+        Ok(settings::expected(&self.master_options())?)
     }
 
     /// Where the advertise address is looked for: in the cluster's primary family.

@@ -1,7 +1,6 @@
 //! The API under `/xebec/settings`: GET lists the settings, POST changes them, and POST at `promote` makes a copy the cluster itself.
 //! It is for administrators: no default role names the path.
 
-use anyhow::{Result, anyhow, ensure};
 use api_machinery::Status;
 use api_server::{Extension, ExtensionRequest};
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use raft_store::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::error::{Result, SettingsError};
 use super::{Current, Record, Setting, update};
 use crate::member::{listens, socket_address};
 
@@ -47,9 +47,10 @@ impl Extension for Api {
             (_, "" | "promote") => return Err(Status::method_not_allowed()),
             _ => return Err(Status::no_such_path()),
         };
-        let record = record.map_err(|error| match error.is::<raft_store::Error>() {
-            true => Status::service_unavailable(error.to_string()),
-            false => Status::bad_request(error.to_string()),
+        let record = record.map_err(|error| match error {
+            SettingsError::Store(_) => Status::service_unavailable(error.to_string()),
+            SettingsError::DamagedKey(_) => Status::internal_error(error),
+            _ => Status::bad_request(error.to_string()),
         })?;
         let members = self.store.status().members.into_iter();
         let listing = Listing {
@@ -67,13 +68,13 @@ impl Api {
     }
 
     async fn change(&self, body: &[u8], user: &str) -> Result<Record> {
-        let change = serde_json::from_slice(body)?;
+        let change = serde_json::from_slice(body).map_err(SettingsError::MalformedRequest)?;
         self.update(|record| {
             let before = record.settings.api_vip;
             record.change(&change, user, Timestamp::now())?;
             if let Some(vip) = record.settings.api_vip.filter(|vip| Some(*vip) != before) {
                 node::VirtualIp::check(vip, self.interface.as_deref())
-                    .map_err(|error| anyhow!("api-vip: this master could not hold it: {error}"))?;
+                    .map_err(|error| SettingsError::UnusableVip(error.into()))?;
             }
             self.check_addresses(&record.settings)
         })
@@ -87,10 +88,9 @@ impl Api {
             .map(|original| original.peer_urls)
             .unwrap_or_default()
         {
-            ensure!(
-                own.contains(&url) || !listens(&url).await,
-                "a member of the original cluster still responds at {url}: stop it first"
-            );
+            if !own.contains(&url) && listens(&url).await {
+                return Err(SettingsError::OriginalResponds { url });
+            }
         }
         self.update(|record| {
             record.promote(user, Timestamp::now())?;
@@ -116,14 +116,12 @@ impl Api {
                 .load_balancer_pool
                 .iter()
                 .any(|range| range.contains(&own));
-            ensure!(
-                !is_in_pool,
-                "load-balancer-pool: it contains {own}, the address of a master: choose unused addresses"
-            );
-            ensure!(
-                settings.api_vip != Some(own),
-                "api-vip: {own} is the address of a master: choose an unused address of its subnet"
-            );
+            if is_in_pool {
+                return Err(SettingsError::MasterInPool(own));
+            }
+            if settings.api_vip == Some(own) {
+                return Err(SettingsError::VipOfMaster(own));
+            }
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use anyhow::Result;
 use cluster_settings::Values;
 use serde::{Deserialize, Serialize};
 
@@ -35,9 +34,12 @@ impl LastStart {
         }
     }
 
-    pub fn write(&self, server: &Path) -> Result<()> {
+    pub fn write(&self, server: &Path) -> Result<(), atomic_file::Error> {
         if Self::read(server) != *self {
-            atomic_file::write_private(&server.join(FILE), serde_json::to_vec(self)?)?;
+            atomic_file::write_private(
+                &server.join(FILE),
+                serde_json::to_vec(self).expect("flags are JSON"),
+            )?;
         }
         Ok(())
     }
