@@ -67,13 +67,8 @@ async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
     let Some(redundancy) = member::list(client).await?.own.redundancy else {
         return Ok(Vec::new());
     };
-    let mut needs = Vec::new();
-    if redundancy.round_trip_ms >= MAX_ROUND_TRIP_MS_OF_0_3 {
-        needs.push(format!(
-            "timers for members that are {} ms apart",
-            redundancy.round_trip_ms
-        ));
-    }
+    let is_copy = get(client, masters::settings::PATH).await?["copy"] == true;
+    let mut needs = unknown_to_0_3(redundancy.round_trip_ms, is_copy);
     // Without their CRD there are none.
     let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts")
         .await
@@ -84,10 +79,20 @@ async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
     {
         needs.push("HelmCharts".to_owned());
     }
-    if get(client, masters::settings::PATH).await?["copy"] == true {
+    Ok(needs)
+}
+
+fn unknown_to_0_3(round_trip_ms: u64, is_copy: bool) -> Vec<String> {
+    let mut needs = Vec::new();
+    if round_trip_ms >= MAX_ROUND_TRIP_MS_OF_0_3 {
+        needs.push(format!(
+            "timers for members that are {round_trip_ms} ms apart"
+        ));
+    }
+    if is_copy {
         needs.push("the isolation of a restored copy".to_owned());
     }
-    Ok(needs)
+    needs
 }
 
 /// Refuses a way back on which something would stop working.
@@ -119,4 +124,16 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
         lost.join(", ")
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distant_members_and_copies_do_not_go_back_to_0_3() {
+        assert!(unknown_to_0_3(80, false).is_empty());
+        assert!(unknown_to_0_3(120, false)[0].contains("120 ms apart"));
+        assert!(unknown_to_0_3(0, true)[0].contains("copy"));
+    }
 }

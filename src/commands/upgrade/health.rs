@@ -5,11 +5,13 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail, ensure};
 use api_machinery::ObjectExt;
 use futures::future::{select_ok, try_join_all};
+use health::Problem;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{ListParams, Request};
 use kube::{Api, Client, ResourceExt};
+use masters::redundancy::Redundancy;
 use serde_json::Value;
 
 use crate::cli::ClusterArgs;
@@ -139,10 +141,9 @@ impl Cluster {
                         .await
                         .with_context(|| format!("the master {name}"))?;
                     let member::Members { members, own } = member::list(client).await?;
-                    let mut problems = own.redundancy.into_iter().flat_map(|view| view.problems);
-                    let is_meant =
-                        |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
-                    if let Some((who, problem)) = problems.find(|(who, _)| is_meant(who)) {
+                    if let Some((who, problem)) =
+                        own.redundancy.and_then(|view| first_problem(view, &which))
+                    {
                         bail!("{who}: {problem}");
                     }
                     let is_whole = members.len() == voters().count()
@@ -196,6 +197,12 @@ impl Cluster {
             .filter_map(PodState::of)
             .collect())
     }
+}
+
+/// A problem of one of these members. That the cluster has only two voters is no reason against an upgrade.
+fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(String, Problem)> {
+    let is_meant = |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
+    view.problems.into_iter().find(|(who, _)| is_meant(who))
 }
 
 /// A list is answered only by a master that has caught up with the leader.
@@ -269,6 +276,31 @@ pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_problem_of_a_member_that_must_serve_stops_an_upgrade() {
+        for (who, stops) in [
+            ("master a", true),
+            ("witness w", true),
+            ("master restarting", false),
+            ("masters", false),
+        ] {
+            let problem = Problem {
+                check: String::new(),
+                cause: String::new(),
+                fix: String::new(),
+            };
+            let view = Redundancy {
+                problems: vec![(who.to_owned(), problem)],
+                ..Redundancy::default()
+            };
+            assert_eq!(
+                first_problem(view, |name| name != "restarting").is_some(),
+                stops,
+                "{who}"
+            );
+        }
+    }
 
     #[test]
     fn only_harm_to_ready_pods_is_a_doubt() {
