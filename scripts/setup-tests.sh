@@ -12,6 +12,7 @@ command -v openssl >/dev/null || packages+=(openssl)
 command -v iptables-restore >/dev/null || packages+=(iptables)
 command -v pgrep >/dev/null || packages+=(procps)
 command -v chromium-headless-shell >/dev/null || packages+=(chromium-headless-shell)
+command -v slirp4netns >/dev/null || packages+=(slirp4netns)
 command -v xz >/dev/null || packages+=(xz-utils)
 for compressor in bzip2 lz4 zstd; do command -v "$compressor" >/dev/null || packages+=("$compressor"); done
 command -v mmdebstrap >/dev/null || packages+=(mmdebstrap)

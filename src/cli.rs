@@ -5,6 +5,7 @@ pub mod audit;
 pub mod autoscaling;
 pub mod certificate;
 mod cluster;
+pub mod envtest;
 mod etcd_file;
 mod etcd_flags;
 pub mod etcd_line;
@@ -28,6 +29,7 @@ pub mod peers;
 pub mod recovery;
 #[cfg(test)]
 mod reference;
+pub mod run;
 pub mod s3;
 pub mod secrets_encrypt;
 pub mod security;
@@ -103,6 +105,20 @@ pub enum Command {
     /// Every flag can be given in etcd's syntax, as a variable such as ETCD_DATA_DIR (flags take precedence), or in etcd's
     /// configuration file. etcd flags that are not listed here are either ignored or rejected with a reason.
     Store(Box<StoreArgs>),
+    /// Run a command with a throw-away cluster in KUBECONFIG.
+    ///
+    /// The cluster has the API, the scheduler and the controllers, and needs no root. It is removed when the command ends, and the
+    /// exit status is the command's.
+    Run(Box<run::RunArgs>),
+    /// Print a folder for KUBEBUILDER_ASSETS, with which Go tests that use envtest run on Xebec.
+    Envtest(envtest::EnvtestArgs),
+    #[command(skip)]
+    EnvtestEtcd(envtest::EtcdArgs),
+    #[command(skip)]
+    EnvtestApiServer(Box<envtest::ApiServerArgs>),
+    /// Hold the namespaces of the node of `xebec run`, which runs this.
+    #[command(hide = true, name = test_cluster::real_node::COMMAND)]
+    TestNode(run::TestNodeArgs),
     /// Create, list and delete join tokens, and change the pre-shared token.
     Token(TokenArgs),
     /// List, remove and promote masters.

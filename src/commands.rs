@@ -6,6 +6,7 @@ mod check;
 mod cluster;
 mod cluster_dns;
 mod ctr;
+mod envtest;
 mod etcd_client;
 mod explain_connection;
 mod halt;
@@ -17,6 +18,7 @@ mod member;
 mod migrate;
 mod recovery;
 mod report;
+mod run;
 mod secrets_encrypt;
 mod server;
 mod snapshot;
@@ -33,6 +35,8 @@ use anyhow::{Context, Result};
 use crate::cli::{Cli, Command};
 use crate::process;
 
+pub use run::ExitStatus;
+
 /// Runs the command to its end.
 pub fn run(cli: Cli) -> Result<()> {
     // The only provider in this process; installing it can only fail if it is there already.
@@ -48,6 +52,11 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Server(args) => runtime()?.block_on(server::run(*args)),
         Command::Agent(args) => runtime()?.block_on(agent::run(*args)),
         Command::Witness(args) => witness::run(&args),
+        Command::Run(args) => runtime()?.block_on(run::run(*args)),
+        Command::TestNode(args) => run::test_node(&args),
+        Command::Envtest(args) => envtest::print_folder(&args),
+        Command::EnvtestEtcd(args) => envtest::run_etcd(args),
+        Command::EnvtestApiServer(args) => runtime()?.block_on(envtest::run_api_server(*args)),
         Command::Token(args) => runtime()?.block_on(token::run(args)),
         Command::Member(args) => runtime()?.block_on(member::run(args)),
         Command::Store(args) => runtime()?.block_on(store::run(*args)),

@@ -46,6 +46,9 @@ fn run() -> ExitCode {
 
 /// One line for a person: what failed, and why.
 fn fail(error: &anyhow::Error) -> ExitCode {
+    if let Some(commands::ExitStatus(status)) = error.downcast_ref() {
+        return ExitCode::from(*status);
+    }
     eprintln!("error: {}", errors::describe(error));
     ExitCode::FAILURE
 }

@@ -7,7 +7,6 @@ use api_server::{ENCRYPTION_KEY_FILE, Entry, Revision, decrypt_entries};
 use cluster_settings::ClusterSettings;
 use raft_store::{KeyRange, StoppedMember};
 
-use crate::join_token::JoinToken;
 use crate::{reset, settings, stored_keys};
 
 pub struct Contents {
@@ -32,8 +31,7 @@ impl Contents {
             stored_keys::NO_KEYS
         );
         if let Some(token) = token {
-            stored_keys::open_bundle(bundle, &token.parse::<JoinToken>()?)?
-                .add_root_keys(scratch)?;
+            stored_keys::bundle_of(&member, &token.parse()?)?.add_root_keys(scratch)?;
         }
         let entries = member
             .range(KeyRange::prefix("/"))?

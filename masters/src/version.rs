@@ -5,6 +5,9 @@ pub use semver::Version;
 /// The first release, which records its version nowhere.
 pub const FIRST: Version = Version::new(0, 1, 0);
 
+/// `gitVersion` of `/version`.
+pub const OF_API: &str = concat!("v1.36.0+xebec.", env!("CARGO_PKG_VERSION"));
+
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{from} cannot change to {to} in one step: upgrades of a running cluster and rollbacks go one minor version at a time; go to \

@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory};
 use super::Cli;
 
 /// Commands that are not named here are listed last.
-const GROUPS: [(&str, &str); 5] = [
+const GROUPS: [(&str, &str); 6] = [
     (
         "Set up",
         "check install token upgrade import migrate uninstall",
@@ -16,12 +16,14 @@ const GROUPS: [(&str, &str); 5] = [
         "member snapshot cluster certificate secrets-encrypt halt",
     ),
     ("Run in the foreground", "server agent witness store"),
+    ("Test", "run envtest"),
     ("Other", "completion version"),
 ];
 
 /// What `-h` shows of the commands that have many flags.
 #[rustfmt::skip]
-const COMMON_FLAGS: [(&str, &str); 3] = [
+const COMMON_FLAGS: [(&str, &str); 4] = [
+    ("run", "simulated-nodes node image-archive from save"),
     ("server", "data-dir config advertise-address tls-san cluster-cidr service-cidr load-balancer-pool api-vip node-name join token \
                 write-kubeconfig-mode disable-agent disable ingress-controller"),
     ("agent", "server token data-dir config node-name node-ip network-interface node-label node-taint private-registry"),
@@ -45,6 +47,10 @@ xebec server --join https://192.0.2.11:6443 --token TOKEN
 xebec agent --server https://192.0.2.11:6443 --token TOKEN
 xebec witness --join https://192.0.2.11:6443 --token TOKEN
 xebec store --data-dir /srv/store --listen-client-urls http://127.0.0.1:2379
+xebec run --simulated-nodes 3 -- pytest
+xebec run --node --image-archive operator.tar -- make e2e
+xebec run --from nightly.snapshot -- kubectl get deployments -A
+xebec envtest --garbage-collection
 xebec token create --role server --ttl 1h
 xebec token rotate --new-token TOKEN
 xebec token list
@@ -124,7 +130,7 @@ fn shape(parent: &str, mut command: Command) -> Command {
     {
         command = command
             .mut_args(|flag| {
-                let is_common = flag.get_long().is_some_and(|name| has(common, name));
+                let is_common = flag.get_long().is_none_or(|name| has(common, name));
                 flag.hide_short_help(!is_common)
             })
             .after_help(format!(

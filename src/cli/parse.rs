@@ -26,6 +26,9 @@ pub fn parse(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli> {
+    if let Some(command) = super::envtest::parse(&arguments) {
+        return Ok(Cli { command });
+    }
     let mut cli = parse_flags(arguments, environment)?;
     let node = match &mut cli.command {
         Command::Server(args) => Some(&mut args.agent),

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use admission::AdmissionOptions;
 use anyhow::{Context, Result};
 use api_server::{AuditConfig, SecurityOptions};
+use auth::AuthorizationConfiguration;
 use clap::Args;
 use config_files::fingerprint;
 use webhook_client::Webhook;
@@ -27,6 +28,12 @@ pub struct SecurityArgs {
     service_accounts: service_accounts::ServiceAccountArgs,
     #[command(flatten, next_help_heading = "Authorization")]
     authorization: authorization::AuthorizationArgs,
+    #[command(flatten)]
+    admission: AdmissionArgs,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct AdmissionArgs {
     /// Admission plugins to run beside the default ones: AlwaysPullImages, DenyServiceExternalIPs, EventRateLimit,
     /// ExtendedResourceToleration, ImagePolicyWebhook, LimitPodHardAntiAffinityTopology, OwnerReferencesPermissionEnforcement,
     /// PodNodeSelector, PodTolerationRestriction.
@@ -48,6 +55,46 @@ pub struct SecurityArgs {
     /// AdmissionConfiguration file: the default Pod Security level and its exemptions, and the settings of other plugins.
     #[arg(long, value_name = "FILE", help_heading = "Admission")]
     admission_control_config_file: Option<PathBuf>,
+}
+
+impl AdmissionArgs {
+    pub fn load(&self) -> Result<AdmissionOptions> {
+        Ok(AdmissionOptions::load(
+            &self.enable_admission_plugins,
+            &self.disable_admission_plugins,
+            self.admission_control_config_file.as_deref(),
+        )?)
+    }
+}
+
+impl SecurityArgs {
+    fn load(
+        &self,
+        of_modes: authorization::OfModes,
+        fingerprints: &mut Fingerprints,
+    ) -> Result<SecurityOptions> {
+        let service_accounts = self.service_accounts.load()?;
+        Ok(SecurityOptions {
+            authentication: self
+                .authentication
+                .load(&service_accounts.issuers, fingerprints)?,
+            authorization: self.authorization.load(of_modes, fingerprints)?,
+            service_accounts,
+            admission: self.admission.load()?,
+        })
+    }
+
+    /// As kube-apiserver takes them: any authorizers will do, and NodeRestriction runs only on request.
+    pub fn for_envtest(&self) -> Result<SecurityOptions> {
+        let (mut args, plugin) = (self.clone(), "NodeRestriction".to_owned());
+        if !args.admission.enable_admission_plugins.contains(&plugin) {
+            args.admission.disable_admission_plugins.push(plugin);
+        }
+        args.load(
+            AuthorizationConfiguration::of_test_flags,
+            &mut Fingerprints::default(),
+        )
+    }
 }
 
 /// By flag, the digest of what it says. A default has none.
@@ -81,22 +128,10 @@ pub struct Security {
 impl Security {
     /// Reads and validates every file, and connects to nothing.
     pub fn load(server: &ServerArgs) -> Result<Self> {
-        let args = &server.security;
         let mut at_start = Fingerprints::default();
-        let service_accounts = args.service_accounts.load()?;
-        let file = args.admission_control_config_file.as_deref();
-        let options = SecurityOptions {
-            authentication: args
-                .authentication
-                .load(&service_accounts.issuers, &mut at_start)?,
-            authorization: args.authorization.load(&mut at_start)?,
-            service_accounts,
-            admission: AdmissionOptions::load(
-                &args.enable_admission_plugins,
-                &args.disable_admission_plugins,
-                file,
-            )?,
-        };
+        let options = server
+            .security
+            .load(AuthorizationConfiguration::of_flags, &mut at_start)?;
         let audit = server.audit.config(&server.data_dir.join("server"))?;
         let policy = audit
             .as_ref()

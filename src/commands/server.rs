@@ -550,7 +550,7 @@ fn control_plane_config(
         inflight: args.inflight.limits(),
         node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
         default_tolerations: args.node_loss.default_tolerations(),
-        version: format!("v1.36.0+xebec.{}", env!("CARGO_PKG_VERSION")),
+        version: masters::version::OF_API.into(),
         store_cluster_id,
         isolation: masters::copy::isolation(args.data_dir.join("server")),
         health: identified.health.clone(),

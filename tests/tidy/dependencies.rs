@@ -44,6 +44,11 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-server", "scheduler"],
         "they are clients of the API",
     ),
+    (
+        "test-cluster",
+        &["clap"],
+        "the binary reads the command line",
+    ),
     ("masters", &["clap"], "the binary reads the command line"),
     ("lib/cluster-settings", IO, "it is pure"),
     ("lib/component-helpers", IO, "it is pure"),

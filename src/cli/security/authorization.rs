@@ -6,10 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use auth::{AuthorizationConfiguration, WebhookAuthorizer};
 use clap::Args;
-use config_files::Reloadable;
+use config_files::{ConfigError, Reloadable};
 
 use super::{Fingerprints, webhook};
 use crate::cli::node_loss::time;
+
+/// Makes the authorizers that `--authorization-mode` names.
+pub(super) type OfModes =
+    fn(&[String], Option<WebhookAuthorizer>) -> Result<AuthorizationConfiguration, ConfigError>;
 
 #[derive(Args, Debug, Clone)]
 pub struct AuthorizationArgs {
@@ -36,6 +40,7 @@ pub struct AuthorizationArgs {
 impl AuthorizationArgs {
     pub(super) fn load(
         &self,
+        of_modes: OfModes,
         fingerprints: &mut Fingerprints,
     ) -> Result<Reloadable<AuthorizationConfiguration>> {
         if let Some(file) = &self.authorization_config {
@@ -62,8 +67,6 @@ impl AuthorizationArgs {
         fingerprints.add("--authorization-mode or --authorization-webhook-*", setting);
         let webhook = webhook
             .map(|webhook| WebhookAuthorizer::new(webhook, version, authorized, unauthorized));
-        Ok(Reloadable::fixed(AuthorizationConfiguration::of_flags(
-            &modes, webhook,
-        )?))
+        Ok(Reloadable::fixed(of_modes(&modes, webhook)?))
     }
 }

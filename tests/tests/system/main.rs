@@ -16,6 +16,7 @@ mod raw_client;
 mod recovery;
 mod software;
 mod store;
+mod test_clusters;
 mod tools;
 mod ui;
 mod upgrade;

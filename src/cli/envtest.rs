@@ -1,0 +1,187 @@
+//! Flags of `xebec envtest`, and of this program under the names `etcd` and `kube-apiserver`.
+
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Parser};
+use control_plane::ControllerList;
+use test_cluster::envtest::assets;
+
+use super::audit::AuditArgs;
+use super::inflight::InflightArgs;
+use super::node_loss::NodeLossArgs;
+use super::security::SecurityArgs;
+use super::{Command, LogArgs, boolean};
+
+/// kube-apiserver's flags that are accepted with a warning, and why they have no effect. A name that ends in `-` is a prefix.
+#[rustfmt::skip]
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
+    ("feature-gates", "Xebec behaves as Kubernetes 1.36 with its default feature gates"),
+    ("runtime-config", "Xebec serves the API versions that Kubernetes 1.36 serves by default"),
+    ("v vmodule logtostderr alsologtostderr logging-format log-flush-frequency", "use --log-level or XEBEC_LOG"),
+    ("etcd-cafile etcd-certfile etcd-keyfile etcd-prefix etcd-compaction-interval storage- watch-cache watch-cache-sizes \
+      default-watch-cache-size encryption-provider- event-ttl", "objects are kept in memory"),
+    ("requestheader- proxy-client-", "aggregated API servers find the front proxy's CA in the ConfigMap extension-apiserver-authentication"),
+    ("kubelet-", "there are no kubelets"),
+    ("profiling contention-profiling goaway-chance shutdown- request-timeout min-request-timeout endpoint-reconciler-type \
+      enable-aggregator-routing enable-bootstrap-token-auth enable-garbage-collector external-hostname delete-collection-workers \
+      http2-max-streams-per-connection audit-log-format audit-log-mode", "Xebec has no such setting"),
+];
+
+#[derive(Args, Debug, Clone)]
+pub struct EnvtestArgs {
+    /// Delete owned objects with their owners, and namespaces with their contents, as a real cluster does.
+    #[arg(long)]
+    pub garbage_collection: bool,
+    /// The folder to create [default: one below ~/.cache/xebec/envtest].
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+}
+
+/// Xebec in the place of envtest's etcd. It serves only /health, and ignores etcd's other flags. `xebec store` is a real datastore.
+#[derive(Parser, Debug)]
+#[command(name = assets::ETCD, version, args_override_self = true)]
+pub struct EtcdArgs {
+    /// URL at which /health is served.
+    #[arg(long, value_name = "URL")]
+    pub listen_client_urls: String,
+    /// Directory in which the API server keeps its objects while it is stopped.
+    #[arg(long, value_name = "DIR", default_value = "default.etcd")]
+    pub data_dir: PathBuf,
+}
+
+/// Xebec in the place of envtest's kube-apiserver. It keeps its objects in memory, and ends with the process that has started it.
+#[derive(Parser, Debug)]
+#[command(name = assets::API_SERVER, display_name = "Kubernetes", version = masters::version::OF_API, args_override_self = true)]
+#[command(mut_arg("audit_log_path", |flag| flag.default_value("").help("Path of the audit log: a file, or - for standard output")))]
+pub struct ApiServerArgs {
+    /// Address that the API listens on.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    pub bind_address: IpAddr,
+    /// Port of the API.
+    #[arg(long, value_name = "PORT", default_value_t = 6443)]
+    pub secure_port: u16,
+    /// Endpoint of the Service `kubernetes` [default: the address of the default route].
+    #[arg(long, value_name = "IP")]
+    pub advertise_address: Option<IpAddr>,
+    /// URL of the folder's etcd, in whose data directory objects outlive a restart.
+    #[arg(long, value_name = "URL", default_value = "")]
+    pub etcd_servers: String,
+    /// Directory with apiserver.crt and apiserver.key.
+    #[arg(long, value_name = "DIR", required_unless_present = "tls_cert_file")]
+    pub cert_dir: Option<PathBuf>,
+    /// Serving certificate, in place of that in --cert-dir.
+    #[arg(long, value_name = "FILE", requires = "tls_private_key_file")]
+    pub tls_cert_file: Option<PathBuf>,
+    /// Private key of --tls-cert-file.
+    #[arg(long, value_name = "FILE", requires = "tls_cert_file")]
+    pub tls_private_key_file: Option<PathBuf>,
+    /// CAs of clients' certificates.
+    #[arg(long, value_name = "FILE")]
+    pub client_ca_file: Option<PathBuf>,
+    /// Addresses of Services; one range of each family for dual stack.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = "10.0.0.0/24")]
+    pub service_cluster_ip_range: String,
+    /// Ports of NodePort Services.
+    #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767")]
+    pub service_node_port_range: String,
+    /// Privileged containers are always allowed, so this must be true.
+    #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub allow_privileged: Option<bool>,
+    /// Controllers to run, by kube-controller-manager's names [default: none, or those of `xebec envtest --garbage-collection`].
+    #[arg(long, value_name = "NAMES", allow_hyphen_values = true)]
+    pub controllers: ControllerList,
+    #[command(flatten)]
+    pub security: SecurityArgs,
+    #[command(flatten, next_help_heading = "Audit log")]
+    pub audit: AuditArgs,
+    #[command(flatten, next_help_heading = "API Priority and Fairness")]
+    pub inflight: InflightArgs,
+    #[command(flatten, next_help_heading = "Lost nodes")]
+    pub node_loss: NodeLossArgs,
+    #[command(flatten, next_help_heading = "Logging")]
+    pub log: LogArgs,
+}
+
+/// The command, if this program was started under one of the two names. With a subcommand it is `xebec` under any name.
+pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
+    let (program, flags) = arguments.split_first()?;
+    flags.first().filter(|word| is_flag(word))?;
+    match Path::new(program).file_name()?.to_str()? {
+        assets::ETCD => {
+            let flags = retain(flags, |name| {
+                ["listen-client-urls", "data-dir", "help", "h", "version"].contains(&name)
+            });
+            Some(Command::EnvtestEtcd(EtcdArgs::parse_from(
+                [program].into_iter().chain(flags),
+            )))
+        }
+        assets::API_SERVER => {
+            let mut notices = Vec::new();
+            let flags = retain(flags, |name| {
+                let reason = why_without_effect(name);
+                notices.extend(reason.map(|reason| format!("--{name} has no effect: {reason}")));
+                reason.is_none()
+            });
+            let controllers = OsString::from(format!(
+                "--controllers={}",
+                assets::controllers(Path::new(program))
+            ));
+            let mut args =
+                ApiServerArgs::parse_from([program, &controllers].into_iter().chain(flags));
+            args.log.notices = notices;
+            Some(Command::EnvtestApiServer(Box::new(args)))
+        }
+        _ => None,
+    }
+}
+
+fn is_flag(word: &OsString) -> bool {
+    word.as_encoded_bytes().starts_with(b"-")
+}
+
+/// The flags whose names `keep` accepts, with their values. envtest's templates of arguments also yield empty words.
+fn retain(words: &[OsString], mut keep: impl FnMut(&str) -> bool) -> Vec<&OsString> {
+    let mut is_kept = true;
+    let kept = words.iter().filter(|word| {
+        if is_flag(word) {
+            is_kept = keep(
+                word.to_string_lossy()
+                    .trim_start_matches('-')
+                    .split('=')
+                    .next()
+                    .unwrap_or_default(),
+            );
+        }
+        is_kept && !word.is_empty()
+    });
+    kept.collect()
+}
+
+fn why_without_effect(flag: &str) -> Option<&'static str> {
+    let matches = |name: &str| name == flag || name.ends_with('-') && flag.starts_with(name);
+    WITHOUT_EFFECT
+        .iter()
+        .find(|(names, _)| names.split(' ').any(matches))
+        .map(|(_, reason)| *reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn the_flags_are_consistent_and_none_that_works_is_ignored() {
+        EtcdArgs::command().debug_assert();
+        ApiServerArgs::command().debug_assert();
+        for name in ApiServerArgs::command()
+            .get_arguments()
+            .filter_map(|flag| flag.get_long())
+        {
+            assert_eq!(why_without_effect(name), None, "{name}");
+        }
+    }
+}

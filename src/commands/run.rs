@@ -1,0 +1,181 @@
+//! `xebec run`: starts a test cluster, runs a command, and removes the cluster.
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use api_server::{InflightLimits, SecurityOptions};
+use cluster_settings::{ClusterSettings, Values};
+use test_cluster::command::{self, Signals};
+use test_cluster::{Cluster, Options, RealNode, State, real_node};
+
+use super::token;
+use crate::cli::run::{RunArgs, TestNodeArgs};
+use crate::cli::{ClusterArgs, LogArgs, LogFormat, TokenRole};
+use crate::{allocator, logging, machine};
+
+/// So many nodes fit into the default range of pod addresses.
+const NODES_IN_DEFAULT_RANGE: u16 = 256;
+const LARGE_POD_RANGE: &str = "10.64.0.0/11";
+
+/// The process ends with this status and without a message.
+#[derive(Debug, thiserror::Error)]
+#[error("exit status {0}")]
+pub struct ExitStatus(pub u8);
+
+pub async fn run(args: RunArgs) -> Result<()> {
+    logging::init(&args.log)?;
+    ensure!(
+        !args.node || machine::is_root(),
+        "--node needs root: use sudo, or --simulated-nodes=1"
+    );
+    allocator::trim_periodically();
+    let mut signals = Signals::install()?;
+    let file = args
+        .save
+        .as_deref()
+        .map(State::create_file)
+        .transpose()
+        .context("--save")?;
+    let (mut cluster, mut node) = (None, None);
+    let mut awaited = "the API server has not started".to_owned();
+    let started = tokio::select! {
+        started = start(&args, &mut cluster, &mut node, &mut awaited) => started,
+        signal = signals.next() => Err(ExitStatus(command::status_of_signal(signal as i32)).into()),
+        () = tokio::time::sleep(args.start_timeout) => Err(anyhow!("--start-timeout has passed, and {awaited}; --log-level=info shows more")),
+    };
+    let status = async { command::run(&args.command, &started?, &mut signals).await }.await;
+    if let Some(node) = node {
+        node.remove().await;
+    }
+    if let Some(cluster) = cluster {
+        let state = cluster.stop().await;
+        if let (Some(file), Ok(0)) = (file, &status) {
+            atomic_file::set_sync(true);
+            state.write(file).context("--save")?;
+        }
+    }
+    match status? {
+        0 => Ok(()),
+        status => Err(ExitStatus(status).into()),
+    }
+}
+
+/// Returns the path of the kubeconfig. The caller removes `cluster` and `node`, however far the start has come.
+async fn start(
+    args: &RunArgs,
+    cluster: &mut Option<Cluster>,
+    node: &mut Option<RealNode>,
+    awaited: &mut String,
+) -> Result<PathBuf> {
+    let state = first_state(args)?;
+    let mut options = options(args, &state)?;
+    if args.node {
+        let (created, listener) =
+            create_node(args, options.listeners[0].local_addr()?.port()).await?;
+        *node = Some(created);
+        options.listeners.push(listener);
+        options.advertise_address = real_node::ADDRESS.into();
+    }
+    let cluster = cluster.insert(Cluster::start(options, state).await?);
+    let Some(node) = node else {
+        let names = cluster.simulate_nodes(args.simulated_nodes).await?;
+        cluster.finish_start(&names, awaited).await?;
+        return Ok(cluster.kubeconfig());
+    };
+    let access = ClusterArgs {
+        kubeconfig: Some(cluster.kubeconfig()),
+        is_pinned: true,
+        ..ClusterArgs::default()
+    };
+    let token = token::create(
+        &access,
+        access.client().await?,
+        TokenRole::Agent,
+        "1h",
+        "xebec run",
+    )
+    .await?
+    .to_string();
+    let names = [real_node::NAME.to_owned()];
+    tokio::select! {
+        error = node.join(&token) => Err(error),
+        ready = cluster.finish_start(&names, awaited) => ready.map(|()| cluster.kubeconfig()),
+    }
+}
+
+fn first_state(args: &RunArgs) -> Result<State> {
+    let Some(file) = &args.from else {
+        let range = (args.simulated_nodes > NODES_IN_DEFAULT_RANGE)
+            .then(|| ("cluster-cidr".to_owned(), LARGE_POD_RANGE.to_owned()));
+        return Ok(State::new(ClusterSettings::new(
+            &Values::from_iter(range),
+            false,
+        )?));
+    };
+    let token = args
+        .token
+        .as_deref()
+        .map(str::trim)
+        .filter(|token| !token.is_empty());
+    let (state, notes) = State::load(file, token, args.node)
+        .with_context(|| format!("--from {}", file.display()))?;
+    for note in notes {
+        eprintln!("note: {note}");
+    }
+    Ok(state)
+}
+
+fn options(args: &RunArgs, state: &State) -> Result<Options> {
+    Ok(Options {
+        listeners: vec![
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on 127.0.0.1")?,
+        ],
+        advertise_address: Ipv4Addr::LOCALHOST.into(),
+        is_api_only: false,
+        is_isolated: args.from.is_some(),
+        local_storage: args.node || state.has_local_storage(),
+        controllers: args.controllers.clone(),
+        security: SecurityOptions {
+            admission: args.admission.load()?,
+            ..SecurityOptions::default()
+        },
+        audit: None,
+        inflight: InflightLimits::default(),
+        default_tolerations: args.node_loss.default_tolerations(),
+        node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
+        serving_certificate: None,
+        client_ca: None,
+    })
+}
+
+async fn create_node(args: &RunArgs, api_port: u16) -> Result<(RealNode, TcpListener)> {
+    let slirp = node::find_program(real_node::SLIRP).filter(|_| !args.offline);
+    if slirp.is_none() && !args.offline {
+        eprintln!(
+            "note: the node cannot pull images or reach other machines: install {}, or confirm this with --offline",
+            real_node::SLIRP
+        );
+    }
+    let mut flags = vec![OsString::from(format!(
+        "--log-level={}",
+        args.log.log_level
+    ))];
+    flags.extend((args.log.log_format == LogFormat::Json).then(|| "--log-format=json".into()));
+    flags.extend_from_slice(&args.agent_arg);
+    RealNode::create(api_port, &args.image_archive, &flags, slirp).await
+}
+
+/// One of the two processes that hold the real node.
+pub fn test_node(args: &TestNodeArgs) -> Result<()> {
+    logging::init(&LogArgs {
+        log_level: "error".into(),
+        log_format: LogFormat::Text,
+        notices: Vec::new(),
+    })?;
+    match &args.init {
+        Some(directory) => real_node::init(directory, &args.agent_flags),
+        None => real_node::supervise(&args.image_archive, &args.agent_flags),
+    }
+}

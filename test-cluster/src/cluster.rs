@@ -1,0 +1,249 @@
+//! Starts and stops the control plane of a test cluster.
+
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use admission::DefaultTolerations;
+use anyhow::{Context, Result};
+use api_client::Client;
+use api_machinery::ObjectExt;
+use api_server::{
+    AuditConfig, Entry, InflightLimits, MemoryStore, Op, SecurityOptions, Store, Txn,
+};
+use control_plane::{ControlPlane, ControlPlaneConfig, ControllerList, Isolation, TestConfig};
+use health::Health;
+use k8s_openapi::api::core::v1::{Namespace, Node, ServiceAccount};
+use pki::KeyPairFiles;
+use raft_store::limits::MAX_REQUEST_BYTES;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::state::{Header, State, WEBHOOKS};
+use crate::temp_dir::TempDir;
+use crate::{envtest, simulation};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The default of `xebec server`.
+const TERMINATED_PODS_LIMIT: usize = 12_500;
+
+/// What a test cluster is started with. [`ControlPlaneConfig`] explains the fields that it shares.
+pub struct Options {
+    /// The API's sockets, which all have the same port. The kubeconfig names the first.
+    pub listeners: Vec<TcpListener>,
+    pub advertise_address: IpAddr,
+    pub is_api_only: bool,
+    /// Whether the API server refuses to connect to the outside addresses that objects name.
+    pub is_isolated: bool,
+    pub local_storage: bool,
+    pub controllers: ControllerList,
+    pub security: SecurityOptions,
+    pub audit: Option<AuditConfig>,
+    pub inflight: InflightLimits,
+    pub default_tolerations: DefaultTolerations,
+    pub node_monitor_grace_period: Duration,
+    pub serving_certificate: Option<KeyPairFiles>,
+    pub client_ca: Option<PathBuf>,
+}
+
+/// A running test cluster.
+pub struct Cluster {
+    tasks: Vec<AbortOnDropHandle<()>>,
+    control_plane: ControlPlane,
+    client: Client,
+    controllers: ControllerList,
+    store: MemoryStore,
+    header: Header,
+    /// The state's admission webhooks, until the start is over. Their servers do not run yet, and would block it.
+    webhooks: Vec<Entry>,
+    /// Scheduler and controllers run as long as this exists.
+    _leadership: Box<dyn Send>,
+    directory: TempDir,
+}
+
+impl Cluster {
+    /// Returns once the API is served.
+    pub async fn start(options: Options, State { header, objects }: State) -> Result<Self> {
+        let directory = TempDir::create("/tmp")?;
+        // Syncing the certificates would take longer than the rest of the start.
+        atomic_file::set_sync(false);
+        let config = config(&options, &header, &directory.path)?;
+        let pki = control_plane::certificates(&config)?;
+        if let Some(files) = &options.serving_certificate {
+            pki.serve_with(files)
+                .context("--cert-dir or --tls-cert-file")?;
+        }
+        if let Some(file) = &options.client_ca {
+            pki.trust_clients_of(file).context("--client-ca-file")?;
+        }
+        let (webhooks, objects) = objects.into_iter().partition(|entry| {
+            WEBHOOKS
+                .iter()
+                .any(|prefix| entry.key.starts_with(prefix.as_bytes()))
+        });
+        let store = MemoryStore::with_entries(header.revision, objects, MAX_REQUEST_BYTES);
+        let (leadership, leads) = watch::channel(Some("test".into()));
+        let api = SocketAddr::new(options.advertise_address, config.listen.port());
+        let masters = watch::channel([(config.node_name.clone(), api)].into()).1;
+        let control_plane = ControlPlane::start(
+            config,
+            pki.clone(),
+            Arc::new(store.clone()),
+            leads,
+            masters,
+            Vec::new(),
+        )
+        .await?;
+        let mut cluster = Self {
+            tasks: Vec::new(),
+            client: control_plane.admin(),
+            control_plane,
+            controllers: options.controllers,
+            store,
+            header,
+            webhooks,
+            _leadership: Box::new(leadership),
+            directory,
+        };
+        pki.write_admin_kubeconfig(
+            &cluster.kubeconfig(),
+            &format!("https://{}", cluster.control_plane.local_address()),
+        )?;
+        if options.is_api_only && cluster.controllers.runs("namespace-controller") {
+            cluster.spawn(envtest::finish_pod_deletions(cluster.client.clone()));
+        }
+        Ok(cluster)
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.push(AbortOnDropHandle::new(tokio::spawn(task)));
+    }
+
+    /// The administrator's kubeconfig.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.directory.path.join("kubeconfig")
+    }
+
+    /// Creates so many simulated Nodes, and acts as the agent of these and of all others that have their label. Returns the
+    /// names of the former.
+    pub async fn simulate_nodes(&mut self, count: u16) -> Result<Vec<String>> {
+        self.spawn(simulation::run(
+            self.client.clone(),
+            self.header.settings.cluster_cidrs.clone(),
+        ));
+        simulation::create(&self.client, count)
+            .await
+            .context("cannot create the simulated nodes")
+    }
+
+    /// Waits until pods can be created in the namespace `default`, and these nodes take them. It keeps in `awaited` what is missing.
+    /// Then the state's admission webhooks take effect.
+    pub async fn finish_start(&mut self, nodes: &[String], awaited: &mut String) -> Result<()> {
+        *awaited = "the ServiceAccount default/default does not exist".into();
+        while self.controllers.runs("serviceaccount-controller")
+            && self
+                .client
+                .get::<ServiceAccount>(Some("default"), "default")
+                .await
+                .is_err()
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        for name in nodes {
+            while let Some(problem) = self.node_problem(name).await {
+                *awaited = format!("the Node {name} is not ready: {problem}");
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        for Entry { key, value, .. } in self.webhooks.drain(..) {
+            self.store
+                .txn(Txn {
+                    then: vec![Op::Put {
+                        key,
+                        value,
+                        lease: 0,
+                    }],
+                    ..Txn::default()
+                })
+                .await?;
+        }
+        // A read waits for the caches, from which admission learns of them.
+        self.client.get::<Namespace>(None, "default").await?;
+        Ok(())
+    }
+
+    async fn node_problem(&self, name: &str) -> Option<String> {
+        let node = match self.client.get::<Node>(None, name).await {
+            Ok(node) => serde_json::json!(node),
+            Err(status) => return Some(status.to_string()),
+        };
+        let ready = simulation::condition(&node["status"], "Ready");
+        if ready["status"] != "True" {
+            return Some(ready.text(&["message"]).to_owned());
+        }
+        let is_tainted = node
+            .list(&["spec", "taints"])
+            .iter()
+            .any(|taint| taint["key"] == "node.kubernetes.io/not-ready");
+        (is_tainted && self.controllers.runs("node-lifecycle-controller"))
+            .then(|| "it still has the not-ready taint".into())
+    }
+
+    /// Lets running requests end, removes the cluster's files, and returns its objects.
+    pub async fn stop(self) -> State {
+        drop(self.tasks);
+        self.control_plane.shutdown().await;
+        let (revision, objects) = self.store.entries();
+        State {
+            header: Header {
+                revision,
+                ..self.header
+            },
+            objects,
+        }
+    }
+}
+
+fn config(options: &Options, header: &Header, directory: &Path) -> Result<ControlPlaneConfig> {
+    let mut listeners = Vec::new();
+    for listener in &options.listeners {
+        listener.set_nonblocking(true)?;
+        listeners.push(Arc::new(tokio::net::TcpListener::from_std(
+            listener.try_clone()?,
+        )?));
+    }
+    let is_isolated = options.is_isolated;
+    Ok(ControlPlaneConfig {
+        directory: directory.join("server"),
+        listen: listeners
+            .first()
+            .context("the API has no socket")?
+            .local_addr()?,
+        test: Some(TestConfig {
+            listeners,
+            is_api_only: options.is_api_only,
+        }),
+        component_ports: Vec::new(),
+        own_ports: Vec::new(),
+        advertise_address: options.advertise_address,
+        node_name: "test-cluster".into(),
+        settings: watch::channel(header.settings.clone()).1,
+        inflight: options.inflight,
+        tls_sans: Vec::new(),
+        audit: options.audit.clone(),
+        security: options.security.clone(),
+        write_kubeconfig: None,
+        terminated_pod_gc_threshold: TERMINATED_PODS_LIMIT,
+        controllers: options.controllers.clone(),
+        scheduler: Default::default(),
+        local_storage: options.local_storage,
+        autoscaling: Default::default(),
+        node_monitor_grace_period: options.node_monitor_grace_period,
+        default_tolerations: options.default_tolerations,
+        version: masters::version::OF_API.into(),
+        store_cluster_id: 1,
+        isolation: Isolation::when(move || is_isolated),
+        health: Health::default(),
+    })
+}

@@ -1,0 +1,128 @@
+//! The command of `xebec run`: its environment, its signals and its exit status.
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use futures::future::select_all;
+use nix::sys::prctl;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::process::Command;
+use tokio::signal::unix::{self, SignalKind};
+
+const FORWARDED: [Signal; 4] = [
+    Signal::SIGTERM,
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+];
+/// Clients prefer the cluster that variables with these prefixes name to that of `KUBECONFIG`. In CI, that is often a real one.
+const OF_OTHER_CLUSTERS: [&str; 6] = [
+    "KUBERNETES_SERVICE_",
+    "KUBERNETES_MASTER",
+    "HELM_KUBE",
+    "K8S_AUTH_",
+    "KUBE_CONFIG_PATH",
+    "XEBEC_TOKEN",
+];
+
+/// The signals that would end this process before it has removed the cluster.
+pub struct Signals(Vec<unix::Signal>);
+
+impl Signals {
+    pub fn install() -> io::Result<Self> {
+        let all = FORWARDED
+            .iter()
+            .map(|signal| unix::signal(SignalKind::from_raw(*signal as i32)));
+        all.collect::<io::Result<_>>().map(Self)
+    }
+
+    pub async fn next(&mut self) -> Signal {
+        FORWARDED[select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv())))
+            .await
+            .1]
+    }
+}
+
+/// The exit status that a shell shows for a process that a signal has ended.
+pub fn status_of_signal(number: i32) -> u8 {
+    (128 + number) as u8
+}
+
+/// Runs the command to its end, and returns its exit status as a shell would. It must be called on the main thread.
+pub async fn run(line: &[OsString], kubeconfig: &Path, signals: &mut Signals) -> Result<u8> {
+    let (program, arguments) = line.split_first().context("no command was given")?;
+    let mut command = Command::new(program);
+    remove_variables(&mut command, &OF_OTHER_CLUSTERS);
+    // kubectl keeps a cache for each port, and would never remove it.
+    command
+        .args(arguments)
+        .env("KUBECONFIG", kubeconfig)
+        .env("KUBECACHEDIR", kubeconfig.with_file_name("cache"));
+    end_with_this_thread(&mut command);
+    let mut child = match command.spawn() {
+        Ok(child) => child,
+        Err(error) => {
+            eprintln!("error: cannot run {}: {error}", program.display());
+            return Ok(if error.kind() == ErrorKind::NotFound {
+                127
+            } else {
+                126
+            });
+        }
+    };
+    let pid = Pid::from_raw(
+        child
+            .id()
+            .context("the command has no process id")?
+            .cast_signed(),
+    );
+    let status = loop {
+        tokio::select! {
+            status = child.wait() => break status?,
+            signal = signals.next() => if !is_from_terminal(signal) {
+                // It fails for a command that has changed its user, which then runs on.
+                let _ = kill(pid, signal);
+            },
+        }
+    };
+    Ok(status
+        .signal()
+        .map_or(status.code().unwrap_or(1) as u8, status_of_signal))
+}
+
+pub(crate) fn remove_variables(command: &mut Command, prefixes: &[&str]) {
+    for (name, _) in std::env::vars_os() {
+        if prefixes
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix))
+        {
+            command.env_remove(name);
+        }
+    }
+}
+
+#[expect(unsafe_code, reason = "only the child itself can ask for that signal")]
+fn end_with_this_thread(command: &mut Command) {
+    // SAFETY: between fork and exec the closure makes one system call, and neither allocates nor locks.
+    unsafe {
+        command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGTERM)?));
+    }
+}
+
+/// A terminal sends Ctrl-C to the whole foreground group, so the command has it already. Many test runners skip their clean-up
+/// at a second one.
+fn is_from_terminal(signal: Signal) -> bool {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields: Vec<&str> = stat
+        .rsplit(')')
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .collect();
+    matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
+        && matches!(fields[..], [_, _, group, _, _, foreground, ..] if group == foreground)
+}

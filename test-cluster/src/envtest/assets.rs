@@ -1,0 +1,84 @@
+//! The folder for `KUBEBUILDER_ASSETS`: links to this program under the names that envtest runs.
+
+use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+
+pub const ETCD: &str = "etcd";
+pub const API_SERVER: &str = "kube-apiserver";
+/// If the folder has a file of this name, its API server collects garbage.
+const GARBAGE_COLLECTION: &str = "garbage-collection";
+/// The last three remove finalizers that admission adds, and that would keep namespaces and owned objects.
+const COLLECTORS: &str = "garbage-collector-controller,namespace-controller,persistentvolumeclaim-protection-controller,\
+                          persistentvolume-protection-controller,volumeattributesclass-protection-controller";
+
+/// Creates or updates the folder, also while tests use it, and returns its absolute path.
+pub fn create(folder: Option<&Path>, collects_garbage: bool) -> Result<PathBuf> {
+    let program = std::env::current_exe().context("cannot find this program")?;
+    let folder = std::path::absolute(match folder {
+        Some(folder) => folder.to_owned(),
+        None => default_folder(&program, collects_garbage)?,
+    })?;
+    fill(&folder, &program, collects_garbage).with_context(|| {
+        format!(
+            "cannot use {}; --dir chooses another folder",
+            folder.display()
+        )
+    })?;
+    Ok(folder)
+}
+
+/// The controllers that the API server at this path runs by default.
+pub fn controllers(program: &Path) -> &'static str {
+    if program.with_file_name(GARBAGE_COLLECTION).exists() {
+        COLLECTORS
+    } else {
+        ""
+    }
+}
+
+/// Each program and choice has its own, so that suites can run side by side.
+fn default_folder(program: &Path, collects_garbage: bool) -> Result<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
+    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((program, collects_garbage));
+    Ok(cache
+        .context("HOME is not set: name a folder with --dir")?
+        .join(format!("xebec/envtest/{hash:016x}")))
+}
+
+fn fill(folder: &Path, program: &Path, collects_garbage: bool) -> Result<()> {
+    fs::create_dir_all(folder)?;
+    let links = [ETCD, API_SERVER].map(|name| folder.join(name));
+    for path in &links {
+        ensure!(
+            path.is_symlink() || !path.exists(),
+            "{} exists and is not a link",
+            path.display()
+        );
+    }
+    links.iter().try_for_each(|path| link(program, path))?;
+    // Few suites use it.
+    let kubectl = folder.join("kubectl");
+    if let Some(installed) = node::find_program("kubectl").filter(|_| !kubectl.exists()) {
+        link(&std::path::absolute(installed)?, &kubectl)?;
+    }
+    match collects_garbage {
+        true => fs::write(folder.join(GARBAGE_COLLECTION), "")?,
+        false => atomic_file::remove(&folder.join(GARBAGE_COLLECTION))?,
+    }
+    Ok(())
+}
+
+fn link(target: &Path, path: &Path) -> std::io::Result<()> {
+    let draft = path.with_extension(rand::random::<u32>().to_string());
+    symlink(target, &draft)?;
+    fs::rename(draft, path)
+}

@@ -1,0 +1,91 @@
+//! PID 1 of the node's namespaces.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::wait;
+use nix::unistd::{Pid, sethostname};
+
+use super::{ADDRESS, DATA, NAME, cgroups, mounts};
+
+/// Reads a join token from standard input, and runs the agent until it ends or the input does. This process must have one thread.
+pub fn init(directory: &Path, agent_flags: &[OsString]) -> Result<()> {
+    ensure!(
+        std::process::id() == 1,
+        "only `xebec run --node` runs this command"
+    );
+    let program = std::env::current_exe()?;
+    isolate(directory).context("cannot create the node's namespaces")?;
+    let mut token = String::new();
+    if io::stdin().read_line(&mut token)? == 0 {
+        return Ok(());
+    }
+    // Loop devices are told apart by the paths of their files, so no two nodes of a machine may have the same data directory.
+    let data_dir = directory.join(DATA).canonicalize()?;
+    let mut agent = Command::new(program);
+    agent
+        .arg("agent")
+        .args(agent_flags)
+        .args([
+            "--node-name",
+            NAME,
+            "--node-ip",
+            &ADDRESS.to_string(),
+            "--data-dir",
+        ])
+        .arg(&data_dir);
+    let agent = agent
+        .env("XEBEC_TOKEN", token.trim())
+        .stdin(Stdio::null())
+        .spawn()
+        .context("cannot start the agent")?;
+    let agent = Pid::from_raw(agent.id().cast_signed());
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        kill(agent, Signal::SIGKILL)
+    });
+    reap(agent);
+    // The kernel frees everything else with the namespaces, but not the loop devices of volumes.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime
+        .block_on(node::halt(&data_dir))
+        .context("cannot release the node's volumes")
+}
+
+fn isolate(directory: &Path) -> Result<()> {
+    let hierarchies = cgroups::hierarchies()?;
+    for hierarchy in &hierarchies {
+        cgroups::enter(&hierarchy.path, directory)
+            .with_context(|| format!("cannot create a cgroup in {}", hierarchy.path.display()))?;
+    }
+    unshare(
+        CloneFlags::CLONE_NEWNS
+            | CloneFlags::CLONE_NEWUTS
+            | CloneFlags::CLONE_NEWIPC
+            | CloneFlags::CLONE_NEWCGROUP,
+    )?;
+    sethostname(NAME)?;
+    mounts::isolate(directory, &hierarchies)
+}
+
+/// Reaps orphans until the agent has ended, and then ends all processes.
+fn reap(agent: Pid) {
+    loop {
+        match wait() {
+            Err(Errno::ECHILD) => return,
+            Ok(status) if status.pid() == Some(agent) => {
+                // For PID 1 of a namespace, -1 means the other processes in it. There may be none.
+                let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The node's network namespace. No device connects it to the machine: slirp4netns turns its packets into ordinary connections.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use nix::net::if_::if_nametoindex;
+use nix::sched::{CloneFlags, unshare};
+use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
+use tokio::process::{Child, Command};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+
+pub const SLIRP: &str = "slirp4netns";
+/// RFC 2544 reserves this range for tests. slirp4netns decides on the last byte of the three addresses.
+const RANGE: &str = "198.19.254.0/24";
+/// The address of the node, and inside its namespace that of the API.
+pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 100);
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 2);
+const RESOLVER: Ipv4Addr = Ipv4Addr::new(198, 19, 254, 3);
+const DEVICE: &str = "eth0";
+/// The other end of an offline node's device.
+const PEER: &str = "nowhere";
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Starts the command in a new network namespace, and listens at the port in there.
+pub(super) fn spawn_in_namespace(
+    command: &mut Command,
+    port: u16,
+    is_offline: bool,
+) -> Result<(Child, TcpListener)> {
+    let runtime = Handle::current();
+    let inside = async {
+        unshare(CloneFlags::CLONE_NEWNET).context(
+            "cannot create a network namespace; in a container, --node needs --privileged",
+        )?;
+        if is_offline {
+            add_unconnected_device()
+                .await
+                .context("cannot configure the node's network")?;
+        }
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
+        anyhow::Ok((command.spawn()?, listener))
+    };
+    // Only that thread changes its namespace.
+    std::thread::scope(|scope| scope.spawn(|| runtime.block_on(inside)).join())
+        .map_err(|_| anyhow!("cannot create the node's network"))?
+}
+
+/// The addresses of Services need a default route, even one that leads nowhere.
+async fn add_unconnected_device() -> Result<()> {
+    let (connection, netlink, _) = rtnetlink::new_connection()?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    netlink
+        .link()
+        .add(LinkVeth::new(DEVICE, PEER).build())
+        .execute()
+        .await?;
+    for name in ["lo", PEER, DEVICE] {
+        netlink
+            .link()
+            .set(
+                LinkUnspec::new_with_index(if_nametoindex(name)?)
+                    .up()
+                    .build(),
+            )
+            .execute()
+            .await?;
+    }
+    netlink
+        .address()
+        .add(if_nametoindex(DEVICE)?, ADDRESS.into(), 24)
+        .execute()
+        .await?;
+    Ok(netlink
+        .route()
+        .add(
+            RouteMessageBuilder::<Ipv4Addr>::new()
+                .gateway(GATEWAY)
+                .build(),
+        )
+        .execute()
+        .await?)
+}
+
+/// The name server of the node whose namespace this process is in. Offline, it is an address where queries fail at once.
+pub(super) fn resolver() -> Ipv4Addr {
+    if if_nametoindex(PEER).is_ok() {
+        ADDRESS
+    } else {
+        RESOLVER
+    }
+}
+
+/// Connects the namespace of a process. slirp4netns ends when its input is closed.
+pub(super) async fn connect(program: &Path, pid: u32) -> Result<Child> {
+    let mut command = Command::new(program);
+    command.args([
+        "--configure",
+        "--disable-host-loopback",
+        "--exit-fd=0",
+        "--cidr",
+        RANGE,
+        &pid.to_string(),
+        DEVICE,
+    ]);
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0);
+    let mut slirp = command
+        .spawn()
+        .with_context(|| format!("cannot run {}", program.display()))?;
+    let routes =
+        || std::fs::read_to_string(format!("/proc/{pid}/net/route")).context("the node has ended");
+    while !routes()?.contains(&format!("{DEVICE}\t00000000")) {
+        if slirp.try_wait()?.is_some() {
+            let said = slirp.wait_with_output().await?.stderr;
+            bail!(
+                "{SLIRP} has failed, and --offline does without it: {}",
+                String::from_utf8_lossy(&said).trim()
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if let Some(mut log) = slirp.stderr.take() {
+        tokio::spawn(async move { tokio::io::copy(&mut log, &mut tokio::io::sink()).await });
+    }
+    Ok(slirp)
+}

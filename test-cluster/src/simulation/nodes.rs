@@ -1,0 +1,101 @@
+//! The status and the Lease of a simulated Node.
+
+use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use api_client::{Client, Informers, ObjectKey, Patch, WorkQueue};
+use api_machinery::{ObjectExt, Status};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::{Value, json};
+
+use super::{LABEL, condition, now, set_condition, typed};
+use crate::reconcile::reconcile;
+
+/// As the kubelet's.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// RFC 2544 reserves this range for tests.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+const CAPACITY: [(&str, &str); 4] = [
+    ("cpu", "32"),
+    ("memory", "256Gi"),
+    ("ephemeral-storage", "1Ti"),
+    ("pods", "110"),
+];
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
+    "arm64"
+} else {
+    "amd64"
+};
+
+pub(super) fn new(name: &str) -> Value {
+    let labels = json!({LABEL: "true", "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": ARCHITECTURE});
+    json!({"metadata": {"name": name, "labels": labels}})
+}
+
+pub(super) async fn run(client: &Client, informers: &Informers) {
+    let (queue, addresses) = (&WorkQueue::new(), &AtomicU32::new(FIRST_ADDRESS.to_bits()));
+    let sync = |mut node: Value| async move {
+        if node.label(LABEL) != Some("true") {
+            return Ok(());
+        }
+        queue.add_after(ObjectKey::new("", node.name()), RENEW_INTERVAL);
+        let status = status(&node, || addresses.fetch_add(1, Ordering::Relaxed).into());
+        if status == node["status"] {
+            return renew_lease(client, &node).await;
+        }
+        node["status"] = status;
+        let node = typed::<Node>(node)?;
+        client.update_status(&node).await.map(drop)
+    };
+    reconcile(informers.get::<Node>(), queue.clone(), sync).await;
+}
+
+/// The Node is Ready. Everything else that a test has written into the status stays.
+fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
+    let (mut status, now) = (node["status"].clone(), now());
+    for (resource, amount) in CAPACITY {
+        if status["capacity"][resource].is_null() {
+            status["capacity"][resource] = amount.into();
+        }
+    }
+    for (resource, amount) in status.map(&["capacity"]).cloned().unwrap_or_default() {
+        if status["allocatable"][&resource].is_null() {
+            status["allocatable"][&resource] = amount;
+        }
+    }
+    if status.list(&["addresses"]).is_empty() {
+        status["addresses"] = json!([{"type": "InternalIP", "address": new_address()}, {"type": "Hostname", "address": node.name()}]);
+    }
+    if status.text(&["nodeInfo", "kubeletVersion"]).is_empty() {
+        status["nodeInfo"] = json!({
+            "kubeletVersion": masters::version::OF_API, "operatingSystem": "linux", "architecture": ARCHITECTURE, "osImage": "simulated",
+        });
+    }
+    for pressure in ["MemoryPressure", "DiskPressure", "PIDPressure"] {
+        if condition(&status, pressure)["status"] != "True" {
+            set_condition(&mut status, pressure, false, Some("Simulated"), &now);
+        }
+    }
+    set_condition(&mut status, "Ready", true, Some("KubeletReady"), &now);
+    status
+}
+
+async fn renew_lease(client: &Client, node: &Value) -> Result<(), Status> {
+    let (name, time) = (node.name(), format!("{:.6}", Timestamp::now()));
+    let object = json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid()}]},
+        "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": time},
+    });
+    let patch = Patch::Apply {
+        manager: "kubelet",
+        object,
+    };
+    client
+        .patch::<Lease>(Some("kube-node-lease"), name, "", &patch)
+        .await
+        .map(drop)
+}
