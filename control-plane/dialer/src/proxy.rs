@@ -22,17 +22,21 @@ pub struct ProxySettings {
 
 impl ProxySettings {
     pub fn from_environment() -> Self {
-        let first = |names: [&str; 2]| {
-            let mut values = names
-                .into_iter()
-                .filter_map(|name| std::env::var(name).ok());
-            values.find(|value| !value.is_empty()).unwrap_or_default()
-        };
         Self {
             http_proxy: first(["HTTP_PROXY", "http_proxy"]),
             https_proxy: first(["HTTPS_PROXY", "https_proxy"]),
             no_proxy: first(["NO_PROXY", "no_proxy"]),
         }
+    }
+
+    /// Lets `ALL_PROXY` stand in for a variable that is not set. Go ignores it, but logins and S3 have followed it since version 0.3.
+    pub fn or_all_proxy(mut self) -> Self {
+        for proxy in [&mut self.http_proxy, &mut self.https_proxy] {
+            if proxy.is_empty() {
+                *proxy = first(["ALL_PROXY", "all_proxy"]);
+            }
+        }
+        self
     }
 
     /// The proxy that leads to a server, if any.
@@ -74,6 +78,14 @@ impl ProxySettings {
         let matcher = Matcher::builder().all(proxy).no(no_proxy).build();
         matcher.intercept(&url).map(|_| proxy.as_str())
     }
+}
+
+/// The first of these variables that is not empty.
+fn first(names: [&str; 2]) -> String {
+    let mut values = names
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok());
+    values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
 /// An entry of `NO_PROXY` without what only Go knows: a port, and a star before a domain. None if it is for another port.

@@ -50,7 +50,7 @@ impl From<serde_json::Error> for CallError {
 }
 
 pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder {
-    let variables = ProxySettings::from_environment();
+    let variables = ProxySettings::from_environment().or_all_proxy();
     let by_variables =
         Proxy::custom(move |url| variables.proxy_url(url.as_str()).map(str::to_owned));
     Client::builder()

@@ -107,7 +107,7 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
             client = client.with_root_certificate(ca);
         }
     }
-    let variables = dialer::ProxySettings::from_environment();
+    let variables = dialer::ProxySettings::from_environment().or_all_proxy();
     Ok(match given(&options.proxy).or(variables.proxy_url(url)) {
         Some(proxy) => client.with_proxy_url(proxy),
         // Without a proxy the client would read the variables by a rule of its own. This one applies to no host.

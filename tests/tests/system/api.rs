@@ -13,5 +13,6 @@ mod logins;
 mod metadata_owners;
 mod priority_and_fairness;
 mod protobuf_client;
+mod proxy_variables;
 mod scopes;
 mod security;
