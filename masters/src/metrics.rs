@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use component_metrics::Kind::Gauge;
+use component_metrics::Kind::{Counter, Gauge};
 use component_metrics::{Collector, Component, Page};
 use control_plane::{LivingMasters, ScrapeTargets};
 use etcd_api::Front;
@@ -93,6 +93,13 @@ impl Metrics {
                 false => self.living.borrow().contains_key(&member.name),
             };
             page.series(name, &[("master", &member.name)], is_up.into(), None);
+        }
+        let name = "xebec_witness_panics_total";
+        page.family(name, Counter, "Panics of a witness's process");
+        for member in self.members() {
+            if let Some(count) = super::witness::panics(&self.store, member.id) {
+                page.series(name, &[("witness", &member.name)], count as f64, None);
+            }
         }
         let name = "xebec_health_check";
         page.family(name, Gauge, "Whether a check of this master passes");

@@ -28,6 +28,9 @@ struct Report {
     problems: Vec<Problem>,
     /// PKCS#10 in PEM.
     request: Option<String>,
+    /// Since its start. Version 0.3 does not report them.
+    #[serde(default)]
+    panics: u64,
 }
 
 fn key(prefix: &str, member: u64) -> bytes::Bytes {
@@ -52,4 +55,9 @@ fn report(store: &Store, member: u64) -> Option<(Report, i64)> {
 /// What the witness with this id reports; none if it has no heartbeat.
 pub fn problems(store: &Store, member: u64) -> Option<Vec<Problem>> {
     report(store, member).map(|(report, _)| report.problems)
+}
+
+/// A witness serves no metrics, so the masters show its panics.
+pub(crate) fn panics(store: &Store, member: u64) -> Option<u64> {
+    report(store, member).map(|(report, _)| report.panics)
 }

@@ -90,12 +90,14 @@ spec:
         summary: A health check of a master fails.
         description: "{{ $labels.name }} fails on {{ $labels.instance }}. `xebec status` names the cause and the fix."
     - alert: XebecPanicked
-      expr: max by (cluster, instance) (increase(xebec_panics_total{job=~"kube-etcd|kubelet"}[1h])) > 0
+      expr: >-
+        max by (cluster, instance) (increase(xebec_panics_total{job=~"kube-etcd|kubelet"}[1h])) > 0
+        or max by (cluster, witness) (increase(xebec_witness_panics_total[1h])) > 0
       for: 1m
       labels: {severity: warning}
       annotations:
-        summary: A master or a node has recovered from a bug in the last hour.
-        description: "Search the log of {{ $labels.instance }} for `panicked at`, and report it with `xebec report`."
+        summary: A master, a witness or a node has recovered from a bug in the last hour.
+        description: "Search the log of {{ $labels.instance }}{{ $labels.witness }} for `panicked at`, and report it with `xebec report`."
   - name: xebec-store
     rules:
     - alert: XebecStoreAlarm

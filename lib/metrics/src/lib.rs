@@ -27,7 +27,7 @@ mod workqueue;
 pub use component::{Collector, Component};
 pub use family::{CounterVec, Family, GaugeVec, HistogramVec};
 pub use page::{CONTENT_TYPE, Kind, Page};
-pub use process::count_panic;
+pub use process::{count_panic, panics};
 pub use slis::HealthChecks;
 pub use values::{Counter, DEFAULT_BUCKETS, Gauge, GaugeGuard, Histogram, exponential_buckets};
 pub use workqueue::{QueueMetrics, Queued, Working};

@@ -12,6 +12,11 @@ pub fn count_panic() {
     PANICS.fetch_add(1, Ordering::Relaxed);
 }
 
+/// How often this process has panicked.
+pub fn panics() -> u64 {
+    PANICS.load(Ordering::Relaxed)
+}
+
 impl Page {
     /// Dashboards read the number of asynchronous tasks under Go's name.
     pub fn tasks(&mut self, count: usize) {
@@ -27,7 +32,7 @@ impl Page {
     /// Adds the number of panics and, where `/proc` is available, the `process_*` metrics.
     #[rustfmt::skip]
     pub fn process(&mut self) {
-        self.single("xebec_panics_total", Counter, "Panics of the process", &[], PANICS.load(Ordering::Relaxed) as f64);
+        self.single("xebec_panics_total", Counter, "Panics of the process", &[], panics() as f64);
         let Some(process) = Process::read() else { return };
         for (name, kind, help, value) in [
             ("process_cpu_seconds_total", Counter, "CPU time of the process", process.cpu_seconds),

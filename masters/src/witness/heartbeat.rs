@@ -94,7 +94,11 @@ impl Heartbeat {
         let mut problems = self.health.problems();
         // A report that arrives has disproved it.
         problems.retain(|problem| problem.check != QUORUM);
-        let report = Report { problems, request };
+        let report = Report {
+            problems,
+            request,
+            panics: component_metrics::panics(),
+        };
         if self.written.as_ref() != Some(&report) {
             let put = PutRequest {
                 key: key(REPORTS, self.id),
