@@ -104,7 +104,7 @@ fn address(role: &Role) -> Vec<PreflightFailure> {
         Role::Witness(args) => ("--advertise-address", args.advertise_address.is_some()),
     };
     if let Role::Server(args) = role
-        && let Err(error) = args.expected_settings()
+        && let Err(error) = super::server::check_addresses(args)
     {
         return vec![PreflightFailure::fatal(
             format!("{error:#}"),

@@ -119,6 +119,20 @@ pub(super) fn load_configuration(args: &ServerArgs) -> Result<(Security, Option<
     Ok((Security::load(args)?, args.snapshots.bucket()?))
 }
 
+/// For `xebec check`: what a start verifies once it knows its address.
+pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
+    let settings = args.expected_settings()?;
+    let Some(own) = address::fixed(args).or_else(|| args.address_search().find()) else {
+        return Ok(());
+    };
+    api_vip::check(args, own)?;
+    // A master that joins learns the cluster's ranges only then.
+    match args.join {
+        Some(_) => Ok(()),
+        None => settings::check_address(&args.master_options(), &settings, own),
+    }
+}
+
 async fn serve(
     args: &ServerArgs,
     identified: &Identified,

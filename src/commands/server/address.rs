@@ -43,6 +43,6 @@ pub(super) fn local(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
     control_plane::local_address(listen(args, advertised))
 }
 
-fn fixed(args: &ServerArgs) -> Option<IpAddr> {
+pub(super) fn fixed(args: &ServerArgs) -> Option<IpAddr> {
     machine::fixed_address(args.advertise_address, args.bind_address)
 }

@@ -149,18 +149,18 @@ fn a_wrong_address_for_the_masters_is_refused() -> Result<()> {
             "--load-balancer-pool",
         ),
     ] {
-        let (directory, mut server) = (tempfile::tempdir()?, host.command("timeout"));
-        server
-            .arg("30")
-            .arg(binary()?)
-            .args(["server", "--disable-agent", "--data-dir"]);
-        server
-            .arg(directory.path())
-            .arg("--api-vip")
-            .args(flags.split(' '));
-        let said = run(&mut server, "")?.stderr;
-        contains(&said, "--api-vip")?;
-        contains(&said, why)?;
+        for command in [&["check", "server"][..], &["server"]] {
+            let (directory, mut server) = (tempfile::tempdir()?, host.command("timeout"));
+            server.arg("30").arg(binary()?).args(command);
+            server
+                .args(["--disable-agent", "--data-dir"])
+                .arg(directory.path());
+            let output = run(server.arg("--api-vip").args(flags.split(' ')), "")?;
+            let said = format!("{}{}", output.stdout, output.stderr);
+            contains(&said, "--api-vip")?;
+            contains(&said, why)?;
+            ensure!(output.ok().is_err(), "{said}");
+        }
     }
     Ok(())
 }
