@@ -21,6 +21,9 @@ pub struct Addon {
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
+    /// The file has left the folder of the last master that had it, perhaps by accident. The stored copy is then kept, but not
+    /// applied. It stays in effect if that folder or that master is gone instead.
+    pub withdrawn: bool,
     /// Objects that may have been applied, and were not pruned since.
     pub inventory: BTreeSet<ObjectId>,
     /// Objects that have left the inventory, and that only an administrator deletes.
@@ -80,6 +83,7 @@ impl Addon {
             .remove(master)
             .filter(|source| source.folder == folder);
         let Some(file) = file else {
+            self.withdrawn |= before.is_some() && self.sources.is_empty();
             // A flag can only be dropped by a restart.
             if is_bundled(&self.file)
                 && before.is_some_and(|source| source.cluster_id == cluster_id)
@@ -88,6 +92,7 @@ impl Addon {
             }
             return;
         };
+        self.withdrawn = false;
         let mut source = Source {
             folder: folder.to_owned(),
             cluster_id,
@@ -180,7 +185,14 @@ impl Addon {
 
     /// What is wrong with the masters' copies.
     pub fn problems(&self) -> Vec<String> {
-        if self.sources.is_empty() && !self.digest.is_empty() && !self.held.is_empty() {
+        let is_missing = self.sources.is_empty() && !self.digest.is_empty();
+        if is_missing && !self.withdrawn {
+            let secret = crate::secrets::name(&self.file);
+            return vec![format!(
+                "no master has it any more, so its stored copy is applied; put it back, or delete the Secret kube-system/{secret} to leave its objects unmanaged"
+            )];
+        }
+        if is_missing && !self.held.is_empty() {
             return vec![
                 "no master has it any more, and its objects were kept; put it back, or delete the objects that `xebec status` lists".into(),
             ];
@@ -240,9 +252,10 @@ mod tests {
             ("a1 b1 a- b-", "1", 0),
             ("a1 a!", "1", 1),
             ("a! b1", "1", 1),
-            ("a1 A- A-", "1", 0),
+            ("a1 A- A-", "1", 1),
+            ("a1 a- a1 A-", "1", 1),
             // x was removed from the cluster.
-            ("x1 a-", "1", 0),
+            ("x1 a-", "1", 1),
             ("x1 a2", "2", 0),
         ] {
             let mut addon = Addon::default();

@@ -140,12 +140,11 @@ impl Reconciler {
             file,
             digest,
             manifest,
-            sources,
+            withdrawn,
             ..
         } in addons
         {
-            // The stored copy of a file that no master has is kept for the administrator, and not applied.
-            let (digest, manifest) = if sources.is_empty() {
+            let (digest, manifest) = if *withdrawn {
                 ("", &[][..])
             } else {
                 (&**digest, &**manifest)

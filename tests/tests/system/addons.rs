@@ -128,6 +128,16 @@ fn files_are_applied_healed_and_pruned() -> Result<()> {
     cluster.spawn()?;
     has_problem(&kubectl, "moved.yaml: no master has it")?;
     ensure!(uid()? == first);
+    kubectl.run("delete configmap c")?;
+    prints(&kubectl, VALUES, "cä")?;
+
+    // The file comes back, and leaves the folder while no master looks.
+    fs::write(folder.join("moved.yaml"), config_map("c", "back"))?;
+    prints(&kubectl, VALUES, "back")?;
+    cluster.kill()?;
+    fs::remove_file(folder.join("moved.yaml"))?;
+    cluster.spawn()?;
+    has_problem(&kubectl, "its objects were kept")?;
     delete_held_objects(&kubectl, 3)?;
     prints(&kubectl, "get secrets -n kube-system -o name", "")
 }
