@@ -202,7 +202,7 @@ impl LoadBalancers {
             .iter()
             .filter(|port| is_pooled || !request.granted.contains(port));
         request.occupied = new
-            .filter_map(|port| Some((port.clone(), self.node_ports.user(&request, port)?)))
+            .filter_map(|port| Some((port.clone(), self.node_ports.user(&request, port, supply)?)))
             .collect();
         request
     }
@@ -322,7 +322,7 @@ impl LoadBalancers {
             };
             self.context
                 .recorder
-                .record(&service, kind, reason, desired.message.clone());
+                .record(&service, kind, reason, desired.event_message());
         }
         if let Some(status) = desired.holders_patch(&service, self.context.now()) {
             service = self

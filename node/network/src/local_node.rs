@@ -14,6 +14,8 @@ const FILE: &str = "node.json";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Keeps load balancers away from a node.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// With `true`, the node serves LoadBalancer Services at all its addresses, as a node of k3s does.
+const ALL_ADDRESSES: &str = "xebec.io/load-balancer-all-addresses";
 /// The cluster autoscaler marks nodes with it that it is about to remove.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
@@ -29,6 +31,8 @@ pub struct LocalNode {
     pub eligible: bool,
     /// Whether it is labelled not to announce the addresses of load balancers.
     pub excluded: bool,
+    /// Whether it is labelled to serve load balancers at all its addresses.
+    pub serves_all_addresses: bool,
 }
 
 impl Default for LocalNode {
@@ -38,6 +42,7 @@ impl Default for LocalNode {
             zone: String::new(),
             eligible: true,
             excluded: false,
+            serves_all_addresses: false,
         }
     }
 }
@@ -51,6 +56,7 @@ struct Stored {
     zone: String,
     eligible: Option<bool>,
     excluded: bool,
+    serves_all_addresses: bool,
 }
 
 impl From<Stored> for LocalNode {
@@ -59,6 +65,7 @@ impl From<Stored> for LocalNode {
             pod_cidrs: pod_cidrs(&stored.pod_cidrs, &stored.pod_cidr),
             zone: stored.zone,
             excluded: stored.excluded,
+            serves_all_addresses: stored.serves_all_addresses,
             eligible: stored.eligible.unwrap_or(true),
         }
     }
@@ -71,6 +78,7 @@ impl From<LocalNode> for Stored {
             pod_cidrs: node.pod_cidrs.iter().map(IpNet::to_string).collect(),
             zone: node.zone,
             excluded: node.excluded,
+            serves_all_addresses: node.serves_all_addresses,
             eligible: Some(node.eligible),
         }
     }
@@ -103,6 +111,10 @@ impl LocalNode {
             }),
             zone: zone.cloned().unwrap_or_default(),
             excluded: metadata.labels.iter().any(|l| l.contains_key(EXCLUDED)),
+            serves_all_addresses: metadata
+                .labels
+                .iter()
+                .any(|l| l.get(ALL_ADDRESSES).is_some_and(|value| value == "true")),
             eligible: metadata.deletion_timestamp.is_none()
                 && !taints.any(|t| t.key == TO_BE_DELETED),
         }
@@ -171,6 +183,7 @@ mod tests {
             zone: "north".into(),
             eligible: true,
             excluded: false,
+            serves_all_addresses: false,
         };
         assert_eq!(own(node), expect);
         let taints = json!([{"key": TO_BE_DELETED, "effect": "NoSchedule"}]);

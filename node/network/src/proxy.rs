@@ -10,6 +10,7 @@ mod addresses;
 mod apply;
 mod budget;
 mod endpoints;
+mod external_ips;
 mod firewall;
 mod health;
 mod iptables;

@@ -85,7 +85,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
         nodes: watch::Sender::new(None),
         published: watch::Sender::new(None),
         balancing: watch::Sender::new(Balancing {
-            at_all_addresses: config.service_proxy && config.load_balancer,
+            at_internal_ip: config.service_proxy && config.load_balancer,
             ..Balancing::default()
         }),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),

@@ -42,7 +42,7 @@ pub(super) struct NodeAddresses {
 }
 
 impl NodeAddresses {
-    fn has(&self, address: &IpAddr) -> bool {
+    pub fn has(&self, address: &IpAddr) -> bool {
         self.external.contains(address) || self.internal.contains(address)
     }
 }

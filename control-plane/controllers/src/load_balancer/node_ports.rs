@@ -1,11 +1,11 @@
-//! Who else has a port on the nodes: pods by `hostPort`, and Services by `nodePort`.
+//! Who else has a port on the nodes: pods by `hostPort`, and Services by `nodePort` or `externalIPs`.
 
 use std::sync::Arc;
 
 use api_client::{Change, Informer};
 use k8s_openapi::api::core::v1::{Pod, Service};
 
-use super::assign::{Port, Request};
+use super::assign::{Port, Request, Supply};
 use super::inputs::port;
 use crate::context::Context;
 use crate::support::Meta;
@@ -45,12 +45,31 @@ impl NodePorts {
     }
 
     /// Names one from whom the Service would take the port.
-    pub fn user(&self, request: &Request, port: &Port) -> Option<String> {
+    pub fn user(&self, request: &Request, port: &Port, supply: &Supply) -> Option<String> {
         if let Some(pod) = self.pods(request, port).first() {
             return Some(format!(
                 "pod {}/{} as a hostPort",
                 pod.namespace(),
                 pod.name()
+            ));
+        }
+        let is_wanted = |text: &String| match request.requested.is_empty() {
+            true => text
+                .parse()
+                .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip))),
+            false => request.requested.contains(text),
+        };
+        let mut external = self
+            .services
+            .by_index(INDEX, &external_key(port))
+            .into_iter();
+        if let Some(other) = external.find(|other| {
+            other.namespace() != request.namespace && external_ips(other).iter().any(is_wanted)
+        }) {
+            return Some(format!(
+                "Service {}/{} at its externalIPs",
+                other.namespace(),
+                other.name()
             ));
         }
         let mut services = self.services.by_index(INDEX, &key(port)).into_iter();
@@ -80,6 +99,16 @@ fn key((protocol, number): &Port) -> String {
     format!("{number}/{protocol}")
 }
 
+fn external_key(port: &Port) -> String {
+    format!("external {}", key(port))
+}
+
+fn external_ips(service: &Service) -> &[String] {
+    let spec = service.spec.as_ref();
+    spec.and_then(|spec| spec.external_ips.as_deref())
+        .unwrap_or_default()
+}
+
 /// None before the pod has a node, and after it has finished.
 fn host_ports(pod: &Pod) -> Vec<String> {
     let phase = pod
@@ -106,10 +135,19 @@ fn node_ports(service: &Service) -> Vec<String> {
         .spec
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
+    let addresses = external_ips(service);
+    let external = ports.clone().filter(|_| !addresses.is_empty());
+    let external = external.map(|one| external_key(&port(one.protocol.as_deref(), one.port)));
+    // Nobody looks the addresses up, but a change of them may free a port.
+    let external = external.chain(addresses.iter().cloned());
     let ports = ports.filter_map(|one| Some(port(one.protocol.as_deref(), one.node_port?)));
     let health_check = service
         .spec
         .iter()
         .filter_map(|spec| Some(port(None, spec.health_check_node_port?)));
-    ports.chain(health_check).map(|port| key(&port)).collect()
+    ports
+        .chain(health_check)
+        .map(|port| key(&port))
+        .chain(external)
+        .collect()
 }

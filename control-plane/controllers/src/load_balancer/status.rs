@@ -184,6 +184,17 @@ impl Desired {
         }
     }
 
+    /// The message of the Event. Users of k3s expect more addresses than those in the status.
+    pub fn event_message(&self) -> String {
+        match self.reason {
+            "NodeAddresses" => format!(
+                "{}; to serve at a node's other addresses too, and at localhost below port 10000, label it xebec.io/load-balancer-all-addresses=true",
+                self.message
+            ),
+            _ => self.message.clone(),
+        }
+    }
+
     pub fn contested() -> Self {
         let message = "another controller keeps removing the addresses: start the masters with --disable servicelb, or remove that \
                        controller and create the Service again";

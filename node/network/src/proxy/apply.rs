@@ -14,12 +14,13 @@ use super::plan::{HealthCheck, NodeState, Plan};
 use super::service_health::HealthChecks;
 use super::startup::Startup;
 use super::udp::UdpFrontends;
-use super::{ProxyConfig, ProxyInputs, addresses, metrics};
+use super::{ProxyConfig, ProxyInputs, addresses, external_ips, metrics};
+use crate::agent::NodeAgent;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::conntrack::{delete_udp_flows, set_tcp_timeouts};
 use crate::report::{POLL_PERIOD, report};
-use crate::services::Key;
+use crate::services::{Key, ServiceState};
 
 /// The first delay after a refused transaction; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_millis(500);
@@ -86,13 +87,14 @@ pub(crate) async fn run(
             watch.applied(transactions);
             checks.sync(&proxy.health_checks()).await;
         }
+        let follows_addresses = inputs.node.borrow().serves_all_addresses;
         tokio::select! {
             () = sleep(wake.unwrap_or_default()), if wake.is_some() => {}
             Ok(()) = progress.changed() => {}
             Ok(()) = inputs.host_ports.changed() => {}
             Ok(()) = inputs.node.changed() => {}
             () = watch.changed() => {}
-            now = addresses::changed(&proxy.addresses, &inputs.services, &mut address_timer) => proxy.addresses = now,
+            now = addresses::changed(&proxy.addresses, &inputs.services, &mut address_timer), if follows_addresses => proxy.addresses = now,
         }
     }
 }
@@ -144,22 +146,18 @@ impl Proxy {
         };
         if first.services {
             own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);
-            own.addresses
-                .extend(self.addresses.iter().filter(|_| !node.excluded));
+            if !node.excluded {
+                own.at_localhost = node.serves_all_addresses;
+                own.addresses = match node.serves_all_addresses {
+                    true => self.addresses.clone(),
+                    false => configs().filter_map(|config| config.node_ip).collect(),
+                };
+            }
+            own.conflicts = external_ips::conflicts(state, &own);
         }
         let before = self.planned.take().unwrap_or_default();
-        for service in state
-            .some_services(Some(&(&own.rejected - &before.rejected)))
-            .into_iter()
-            .filter(|_| synced)
-        {
-            let message = format!(
-                "The Service is not served: with it, the large Services of its namespace need more than {MAX_COST} entries on a node. \
-                 Each port needs one for each address, source range and endpoint: use fewer of them"
-            );
-            inputs
-                .agent
-                .record_warning(service.reference(), "ServiceTooLarge", message);
+        if synced {
+            warn(&*inputs.agent, state, &before, &own);
         }
         let scope = changed.filter(|_| own == before);
         let plans = configs()
@@ -190,6 +188,26 @@ impl Proxy {
             known.endpoints = known.endpoints.max(check.endpoints);
         }
         all
+    }
+}
+
+/// Records an Event for each Service that has newly lost rules.
+fn warn(agent: &dyn NodeAgent, state: &ServiceState, before: &NodeState, now: &NodeState) {
+    for service in state.some_services(Some(&(&now.rejected - &before.rejected))) {
+        let message = format!(
+            "The Service is not served: with it, the large Services of its namespace need more than {MAX_COST} entries on a node. \
+             Each port needs one for each address, source range and endpoint: use fewer of them"
+        );
+        agent.record_warning(service.reference(), "ServiceTooLarge", message);
+    }
+    let new = now
+        .conflicts
+        .keys()
+        .filter(|key| before.conflicts.get(*key) != now.conflicts.get(*key));
+    for service in state.some_services(Some(&new.cloned().collect())) {
+        if let Some(message) = now.conflicts[&service.key()].message() {
+            agent.record_warning(service.reference(), "PortUnavailable", message);
+        }
     }
 }
 

@@ -9,14 +9,17 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::endpoints::{NodeTopology, PortEndpoints, endpoints, ready_here};
+use super::external_ips::Conflict;
 use super::udp::UdpFrontends;
 use super::{HostPort, ProxyConfig};
 use crate::family::IpFamily;
 use crate::services::{Key, ServiceInfo, ServicePort, ServiceState, compact};
 
-/// The ports of LoadBalancer Services that are served at 127.0.0.1 too. Others there belong to the host's own programs, such as its
-/// resolver and the container runtime.
-const LOCALHOST_PORTS: [u16; 2] = [80, 443];
+/// Whether a LoadBalancer Service may have this port at 127.0.0.1. The host's resolver, the agent and the container runtime listen on
+/// the others there.
+fn is_free_at_localhost(port: u16) -> bool {
+    port < 10_000 && port != 53
+}
 
 /// What a plan depends on besides Services and host ports. When it changes, all Services are planned again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,6 +27,10 @@ pub(super) struct NodeState {
     pub(super) zone: String,
     /// Where this node serves LoadBalancer Services that have no address of their own.
     pub(super) addresses: BTreeSet<IpAddr>,
+    /// Whether it serves them at 127.0.0.1 too.
+    pub(super) at_localhost: bool,
+    /// The Services whose `externalIPs` would take the port of a load balancer.
+    pub(super) conflicts: BTreeMap<Key, Conflict>,
     /// The Services that are too large to get rules.
     pub(super) rejected: BTreeSet<Key>,
 }
@@ -89,28 +96,18 @@ impl Plan {
             services.filter(|s| is_proxied(s, config) && !own.rejected.contains(&s.key()))
         {
             let service = in_family(service, config, own);
-            let mut unbalanced = None;
+            let conflict = own.conflicts.get(&service.key());
+            let mut variants = BTreeMap::from([(Frontends::default(), service.clone())]);
             let ports = service.ports.iter().map(|port| PlannedPort {
-                service: match &service.granted_ports {
-                    Some(granted) if !granted.contains(&(port.protocol, port.port)) => unbalanced
-                        .get_or_insert_with(|| with_balancer_ips(&service, Vec::new()))
-                        .clone(),
-                    _ if service.at_node_addresses
-                        && family == IpFamily::V4
-                        && LOCALHOST_PORTS.contains(&port.port)
-                        && !own.addresses.is_empty() =>
-                    {
-                        with_balancer_ips(
-                            &service,
-                            [
-                                &service.load_balancer_ips[..],
-                                &[Ipv4Addr::LOCALHOST.into()],
-                            ]
-                            .concat(),
-                        )
-                    }
-                    _ => service.clone(),
-                },
+                service: variants
+                    .entry(Frontends::of(
+                        &service,
+                        port,
+                        own.at_localhost && family == IpFamily::V4,
+                        conflict,
+                    ))
+                    .or_insert_with_key(|frontends| frontends.apply(&service, conflict))
+                    .clone(),
                 port: port.clone(),
                 endpoints: endpoints(state, &service, port, here),
             });
@@ -180,11 +177,48 @@ fn is_proxied(service: &ServiceInfo, config: &ProxyConfig) -> bool {
     config.services && service.proxied && cluster_ip.is_some_and(|ip| !served_here(ip))
 }
 
-fn with_balancer_ips(service: &ServiceInfo, load_balancer_ips: Vec<IpAddr>) -> Arc<ServiceInfo> {
-    Arc::new(ServiceInfo {
-        load_balancer_ips,
-        ..service.clone()
-    })
+/// How the addresses of one port differ from those of its Service. Ports that are alike share one copy of the Service.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Frontends {
+    without_balancer: bool,
+    with_localhost: bool,
+    is_in_conflict: bool,
+}
+
+impl Frontends {
+    fn of(
+        service: &ServiceInfo,
+        port: &ServicePort,
+        at_localhost: bool,
+        conflict: Option<&Conflict>,
+    ) -> Self {
+        let key = (port.protocol, port.port);
+        Self {
+            without_balancer: service
+                .granted_ports
+                .as_ref()
+                .is_some_and(|granted| !granted.contains(&key)),
+            with_localhost: at_localhost
+                && service.at_node_addresses
+                && is_free_at_localhost(port.port),
+            is_in_conflict: conflict.is_some_and(|conflict| conflict.ports.contains(&key)),
+        }
+    }
+
+    fn apply(&self, service: &ServiceInfo, conflict: Option<&Conflict>) -> Arc<ServiceInfo> {
+        let mut service = service.clone();
+        if self.without_balancer {
+            service.load_balancer_ips.clear();
+        } else if self.with_localhost {
+            service.load_balancer_ips.push(Ipv4Addr::LOCALHOST.into());
+        }
+        if let Some(conflict) = conflict.filter(|_| self.is_in_conflict) {
+            service
+                .external_ips
+                .retain(|ip| !conflict.addresses.contains(ip));
+        }
+        Arc::new(service)
+    }
 }
 
 /// A Service as one family sees it. As with kube-proxy, source ranges restrict their own family only.

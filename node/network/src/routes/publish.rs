@@ -77,7 +77,7 @@ pub(crate) struct Balancing {
     /// The pool addresses that this node holds.
     pub(crate) announced: BTreeSet<IpAddr>,
     /// Whether it serves Services also at those of its addresses that their status does not list.
-    pub(crate) at_all_addresses: bool,
+    pub(crate) at_internal_ip: bool,
 }
 
 impl Balancing {
@@ -86,7 +86,7 @@ impl Balancing {
         let announced = get(ANNOUNCED).into_iter().flat_map(|all| all.split(','));
         Balancing {
             announced: announced.filter_map(|a| a.parse().ok()).collect(),
-            at_all_addresses: get(SERVED).is_some(),
+            at_internal_ip: get(SERVED).is_some(),
         }
     }
 
@@ -94,7 +94,7 @@ impl Balancing {
         let annotations = &mut patch["metadata"]["annotations"];
         let announced = cluster_settings::joined(&self.announced);
         annotations[ANNOUNCED] = json!((!announced.is_empty()).then_some(announced));
-        annotations[SERVED] = json!(self.at_all_addresses.then_some("all"));
+        annotations[SERVED] = json!(self.at_internal_ip.then_some("InternalIP"));
     }
 }
 

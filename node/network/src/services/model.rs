@@ -140,7 +140,7 @@ pub struct ServiceInfo {
     /// may be another Service's.
     #[serde(default)]
     pub granted_ports: Option<BTreeSet<(Protocol, u16)>>,
-    /// Whether nodes serve those ports at all their addresses.
+    /// Whether each node serves those ports at its own address, also if the status does not list it.
     #[serde(default)]
     pub at_node_addresses: bool,
     #[serde(default)]

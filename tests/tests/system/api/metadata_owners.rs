@@ -451,6 +451,7 @@ const MARKS: &[(&str, End)] = &[
         "xebec.io/load-balancer-addresses",
         By("node/network/src/routes/publish.rs"),
     ),
+    ("xebec.io/load-balancer-all-addresses", User),
     ("svccontroller.k3s.cattle.io/enablelb", User),
     ("svccontroller.k3s.cattle.io/lbpool", User),
     (

@@ -248,6 +248,8 @@ fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
     kubectl.run_with("apply -f -", &format!("{WEB}  type: LoadBalancer\n"))?;
     eventually("the node responds", WAIT_TIMEOUT, || served_by(address))?;
     contains(&kubectl.run("get service web")?, &address.to_string())?;
+    further_addresses_need_a_label(&master, &kubectl)?;
+    external_ips_and_load_balancers_take_no_port_from_each_other(&kubectl, address)?;
     kubectl.run("create service loadbalancer second --tcp=80")?;
     eventually("the conflict is shown", WAIT_TIMEOUT, || {
         contains(
@@ -269,4 +271,67 @@ fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
     eventually("the port goes to the next", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get service second")?, &address.to_string())
     })
+}
+
+fn further_addresses_need_a_label(node: &Machine, kubectl: &Kubectl) -> Result<()> {
+    let second = beside(node, 77).to_string();
+    run(
+        node.host
+            .command("ip")
+            .args(["address", "add", &second, "dev", "lo"]),
+        "",
+    )?
+    .ok()?;
+    let label = "xebec.io/load-balancer-all-addresses";
+    for (change, is_served) in [("=true", true), ("-", false)] {
+        kubectl.run(&format!("label node node-0 {label}{change}"))?;
+        for address in [second.as_str(), "127.0.0.1"] {
+            eventually("the node follows its label", WAIT_TIMEOUT, || {
+                let output = run(
+                    node.host
+                        .command("curl")
+                        .args(["-fsm9", "--noproxy", "*", address]),
+                    "",
+                )?;
+                ensure!(
+                    output.ok().is_ok() == is_served,
+                    "{address} after {label}{change}"
+                );
+                Ok(())
+            })?;
+        }
+    }
+    contains(&kubectl.run("describe service web")?, label)
+}
+
+fn external_ips_and_load_balancers_take_no_port_from_each_other(
+    kubectl: &Kubectl,
+    address: Ipv4Addr,
+) -> Result<()> {
+    let shows = |service: &str, text: &str| {
+        eventually("the conflict is shown", WAIT_TIMEOUT, || {
+            contains(&kubectl.run(&format!("describe service {service}"))?, text)
+        })
+    };
+    // Of two equal claims, the first by name would win. Its endpoint refuses connections.
+    kubectl.run("create namespace a")?;
+    let objects = format!(
+        "---
+{{apiVersion: v1, kind: Service, metadata: {{name: a}}, spec: {{externalIPs: [{address}], ports: [{{name: a, port: 80}}, {{name: b, port: 81}}]}}}}
+---
+{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {{name: a, labels: {{kubernetes.io/service-name: a}}}}, addressType: IPv4,
+  endpoints: [{{addresses: [{address}]}}], ports: [{{name: a, port: 1}}, {{name: b, port: 6443}}]}}"
+    );
+    kubectl.run_with("create -n a -f -", &objects)?;
+    eventually("the free port is served", WAIT_TIMEOUT, || {
+        Ok(connect(address, 81)?)
+    })?;
+    eventually("the load balancer keeps its port", WAIT_TIMEOUT, || {
+        served_by(address)
+    })?;
+    shows("-n a a", "belongs to a LoadBalancer Service")?;
+    kubectl.run("create service loadbalancer third --tcp=81")?;
+    shows("third", "is used by Service a/a")?;
+    kubectl.run("delete -n a service a")?;
+    shows("third", "served at")
 }
