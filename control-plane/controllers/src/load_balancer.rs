@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -34,6 +34,8 @@ const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 const MAX_REWRITES: u32 = 2;
 /// Index: the Services that are, or were, of type LoadBalancer.
 const CONCERNED: &str = "load balancers";
+/// Index: the pods of MetalLB.
+const METALLB: &str = "MetalLB";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let services = context.informer::<Service>();
@@ -47,6 +49,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let queue = queue.clone();
     let wake = move || queue.add(ObjectKey::new("", "all"));
     let node_ports = NodePorts::start(context, wake.clone());
+    let pods = context.informer::<Pod>();
+    pods.add_index(METALLB, migration::metallb_pods);
+    pods.on_change(node_ports::on_change(migration::metallb_pods, wake.clone()));
     let on_service = wake.clone();
     services.on_change(move |change| {
         if is_concerned(change.object()) {
@@ -76,6 +81,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         services,
         nodes,
         slices,
+        pods,
+        abandoned: Mutex::default(),
         node_ports,
         warned: Mutex::default(),
         written: Mutex::default(),
@@ -96,6 +103,9 @@ struct LoadBalancers {
     services: Informer<Service>,
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
+    pods: Informer<Pod>,
+    /// The uids of the Services whose Event has said that MetalLB is gone.
+    abandoned: Mutex<HashSet<String>>,
     node_ports: NodePorts,
     /// The warnings that held at the last decision and have their Event: the object's uid, and the message.
     warned: Mutex<HashSet<(String, String)>>,
@@ -153,11 +163,8 @@ impl LoadBalancers {
 
     /// The status of each Service; none for those that are not ours.
     fn decide<'a>(&self, services: &'a [Arc<Service>]) -> Vec<(&'a Arc<Service>, Option<Desired>)> {
-        let mut foreign = services
-            .iter()
-            .filter(|service| status::owner(service) == Owner::Other);
         let mut supply = self.supply();
-        let other_default = foreign.find(|service| status::class(service).is_none());
+        let other_default = self.served_by_another_default(services);
         let (mut decided, mut ours) = (Vec::new(), Vec::new());
         for service in services {
             let is_unclaimed = status::class(service).is_none() && !status::has_ingress(service);
@@ -189,6 +196,40 @@ impl LoadBalancers {
             .map(|result| Some(Desired::of(result, &holders)));
         decided.extend(ours.into_iter().zip(desired));
         decided
+    }
+
+    /// A Service without a class that another controller serves. Those that a removed MetalLB has left do not count. They get an Event
+    /// and keep their addresses, since MetalLB may be installed again.
+    fn served_by_another_default<'a>(
+        &self,
+        services: &'a [Arc<Service>],
+    ) -> Option<&'a Arc<Service>> {
+        let is_removed =
+            self.context.options.service_lb && self.pods.by_index(METALLB, "").is_empty();
+        let (abandoned, served): (Vec<_>, Vec<_>) = services
+            .iter()
+            .filter(|service| {
+                status::owner(service) == Owner::Other && status::class(service).is_none()
+            })
+            .partition(|service| is_removed && migration::is_from_metallb(service));
+        let uids = abandoned
+            .iter()
+            .map(|service| service.uid().to_owned())
+            .collect();
+        let before = std::mem::replace(&mut *self.abandoned.lock(), uids);
+        for service in abandoned
+            .into_iter()
+            .filter(|service| !before.contains(service.uid()))
+        {
+            let message = format!(
+                "its address is from MetalLB, which has no pod. To have Xebec serve it, run: {}",
+                status::clear_command(service)
+            );
+            self.context
+                .recorder
+                .record(service, EventType::Warning, "StaleAddress", message);
+        }
+        served.first().copied()
     }
 
     fn request(&self, service: &Service, supply: &Supply) -> Request {

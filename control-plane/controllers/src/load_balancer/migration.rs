@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 
 use crate::support::Meta;
 
@@ -33,6 +33,20 @@ pub(super) fn requested_addresses(
             .then(|| address.to_string())
     });
     in_pool.collect::<Option<_>>().unwrap_or_default()
+}
+
+/// Whether MetalLB has given the Service its addresses.
+pub(super) fn is_from_metallb(service: &Service) -> bool {
+    metallb(service, "ip-allocated-from-pool").is_some()
+}
+
+/// An index with one key, the empty one. Charts and mirrors rename MetalLB's pods and images, but hardly all of these names at once.
+pub(super) fn metallb_pods(pod: &Pod) -> Vec<String> {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let mut names = containers
+        .filter_map(|container| container.image.as_deref())
+        .chain([pod.namespace(), pod.name()]);
+    Vec::from_iter(names.any(|name| name.contains("metallb")).then(String::new))
 }
 
 /// Whether k3s would serve only at nodes like this one.

@@ -83,13 +83,14 @@ impl NodePorts {
     }
 }
 
-fn on_change<K>(ports: fn(&K) -> Vec<String>, wake: impl Fn()) -> impl Fn(&Change<K>) {
+/// Calls `wake` when the keys of an object in an index change.
+pub(super) fn on_change<K>(keys: fn(&K) -> Vec<String>, wake: impl Fn()) -> impl Fn(&Change<K>) {
     move |change| {
         let before = match change {
-            Change::Applied { old: Some(old), .. } => ports(old),
+            Change::Applied { old: Some(old), .. } => keys(old),
             _ => Vec::new(),
         };
-        if before != ports(change.object()) {
+        if before != keys(change.object()) {
             wake();
         }
     }

@@ -204,11 +204,11 @@ impl Desired {
     /// For a Service without a class, in a cluster where another controller serves `example`.
     pub fn left_to_other(example: &Service) -> Self {
         let message = format!(
-            "left to the controller that serves Service {0}/{1}. Create this Service with spec.loadBalancerClass {CLASS} to have Xebec \
-             serve it. If that controller was removed, clear the status that it has left: kubectl -n {0} patch service {1} \
-             --subresource=status -p '{{\"status\":{{\"loadBalancer\":{{\"ingress\":null}}}}}}'",
+            "left to the controller that serves Service {}/{}. Create this Service with spec.loadBalancerClass {CLASS} to have Xebec \
+             serve it. If that controller was removed, clear the status that it has left: {}",
             example.namespace(),
-            example.name()
+            example.name(),
+            clear_command(example)
         );
         Self::pending("OtherController", message)
     }
@@ -274,4 +274,14 @@ pub(super) fn release(service: &Service) -> Value {
         status["loadBalancer"] = json!({"ingress": null});
     }
     status
+}
+
+/// The command that removes another controller's addresses from a Service.
+pub(super) fn clear_command(service: &Service) -> String {
+    let patch = json!({"status": {"loadBalancer": {"ingress": null}}});
+    format!(
+        "kubectl -n {} patch service {} --subresource=status -p '{patch}'",
+        service.namespace(),
+        service.name()
+    )
 }

@@ -1,7 +1,7 @@
 //! Services of type LoadBalancer get addresses, give them back, and are left to other controllers.
 
 use crate::fixture::Cluster;
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::{Value, json};
 
 async fn with_pool(service_lb: bool) -> Cluster {
@@ -99,5 +99,31 @@ async fn turned_off_it_hands_its_services_back() {
         .merge_into::<Service>("default", "a", "status", patch)
         .await;
     shows(&cluster, "a", "- - 0").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_status_from_metallb_holds_others_up_only_while_it_has_pods() {
+    let cluster = with_pool(true).await;
+    cluster
+        .eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true)
+        .await;
+    let spec = json!({"containers": [{"name": "a", "image": "metallb/controller"}]});
+    cluster
+        .create_in::<Pod>(
+            "default",
+            json!({"metadata": {"name": "controller"}, "spec": spec}),
+        )
+        .await;
+    create(&cluster, "old", None).await;
+    shows(&cluster, "old", "192.0.2.1 PoolAddress 1").await;
+    let patch = json!({"metadata": {"annotations": {"metallb.io/ip-allocated-from-pool": "a"}}});
+    cluster.merge::<Service>("default", "old", patch).await;
+    set_ingress(&cluster, "old", json!([{"ip": "192.0.2.2"}])).await;
+    create(&cluster, "new", None).await;
+    shows(&cluster, "new", "- OtherController 0").await;
+    cluster.delete::<Pod>("default", "controller", None).await;
+    shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;
+    shows(&cluster, "old", "192.0.2.2 - 0").await;
     cluster.stop().await;
 }
