@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
-use futures::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -27,8 +26,8 @@ use crate::support::history::{
 };
 use crate::support::{
     Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects,
-    index_orphans, is_namespace_terminating, next_availability, owned_and_orphans, owner_reference,
-    pod_from_template, route_pods, slow_start,
+    index_orphans, is_namespace_terminating, join_in_turns, next_availability, owned_and_orphans,
+    owner_reference, pod_from_template, route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, target_node};
 use plan::{NodePods, Plan};
@@ -242,13 +241,18 @@ impl DaemonSetController {
         for _ in created..create.len() {
             self.expectations.creation_observed(key);
         }
-        let results = join_all(delete.iter().map(|pod| async {
-            let result = self.pod_control.delete(set, pod.name(), pod.uid()).await;
-            if result.is_err() {
-                self.expectations.deletion_observed(key, pod.uid());
-            }
-            result
-        }));
+        let results = join_in_turns(
+            delete
+                .iter()
+                .map(|pod| async {
+                    let result = self.pod_control.delete(set, pod.name(), pod.uid()).await;
+                    if result.is_err() {
+                        self.expectations.deletion_observed(key, pod.uid());
+                    }
+                    result
+                })
+                .collect(),
+        );
         let refused = results
             .await
             .into_iter()

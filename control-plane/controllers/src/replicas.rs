@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use api_client::{Informer, ObjectKey, Summaries, is_not_found};
 use async_trait::async_trait;
-use futures::future::join_all;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 
@@ -21,7 +20,7 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
     Batcher, Expectations, Meta, PodControl, PodSummary, SHORT_BATCH, Selector, claim_objects,
-    controller_of, is_active, is_namespace_terminating, next_availability, orphans,
+    controller_of, is_active, is_namespace_terminating, join_in_turns, next_availability, orphans,
     owner_reference, pod_from_template, route_pods, slow_start,
 };
 use kinds::Replicated;
@@ -92,13 +91,17 @@ impl<K: Replicated> ReplicaController<K> {
     async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<PodSummary>]) -> Outcome {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let results = join_all(pods.iter().map(|pod| async {
-            let result = self.pod_control.delete(owner, pod.name(), pod.uid()).await;
-            if result.is_err() {
-                self.expectations.deletion_observed(key, pod.uid());
-            }
-            result
-        }));
+        let results = join_in_turns(
+            pods.iter()
+                .map(|pod| async {
+                    let result = self.pod_control.delete(owner, pod.name(), pod.uid()).await;
+                    if result.is_err() {
+                        self.expectations.deletion_observed(key, pod.uid());
+                    }
+                    result
+                })
+                .collect(),
+        );
         let failure = results
             .await
             .into_iter()

@@ -19,6 +19,7 @@ mod pod_summary;
 mod pods;
 mod routing;
 mod scaled;
+mod turns;
 
 pub(crate) use adoption::claim_objects;
 pub(crate) use backoff::Backoff;
@@ -37,6 +38,7 @@ pub(crate) use routing::{
     Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods,
 };
 pub(crate) use scaled::scaled_value;
+pub(crate) use turns::join_in_turns;
 
 /// Counts are left out of a status when they are zero, as upstream's encoding does.
 pub(crate) fn nonzero(count: i32) -> Option<i32> {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_client::{EventType, ObjectKey};
-use futures::future::join_all;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 
@@ -17,7 +16,7 @@ use super::manage::awaits_successor;
 use super::pods::is_failed;
 use super::{JobController, Sync, metrics, policy, resource_version};
 use crate::error::{Error, Outcome};
-use crate::support::{Meta, count, nonzero, phase};
+use crate::support::{Meta, count, join_in_turns, nonzero, phase};
 
 /// Pods accounted for in one go: their uids stay below 20 KB.
 const MAX_UNCOUNTED: usize = 500;
@@ -130,7 +129,8 @@ impl JobController {
         pods: &[Arc<Pod>],
         tracked: &mut BTreeSet<String>,
     ) -> Option<Error> {
-        let results = join_all(pods.iter().map(|pod| self.remove_finalizer(pod))).await;
+        let results =
+            join_in_turns(pods.iter().map(|pod| self.remove_finalizer(pod)).collect()).await;
         let mut failure = None;
         for (result, pod) in results.into_iter().zip(pods) {
             match result {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{ObjectKey, is_not_found};
-use futures::future::join_all;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use k8s_openapi::jiff::Timestamp;
@@ -19,8 +18,8 @@ use super::policy::only_replace_failed;
 use super::{JobController, Sync, TRACKING};
 use crate::error::Error;
 use crate::support::{
-    BURST_REPLICAS, Meta, count, is_namespace_terminating, is_ready, owner_reference,
-    pod_from_template, slow_start,
+    BURST_REPLICAS, Meta, count, is_namespace_terminating, is_ready, join_in_turns,
+    owner_reference, pod_from_template, slow_start,
 };
 
 /// Names of indexed pods are host names plus five random characters.
@@ -97,19 +96,23 @@ impl JobController {
     async fn remove(&self, key: &ObjectKey, sync: &mut Sync, pods: &[Arc<Pod>]) -> Option<Error> {
         self.expectations
             .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
-        let results = join_all(pods.iter().map(|pod| async {
-            if pod.has_finalizer(TRACKING) {
-                self.remove_finalizer(pod).await?;
-            }
-            match self
-                .pod_control
-                .delete(&sync.job, pod.name(), pod.uid())
-                .await
-            {
-                Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
-                _ => Ok(()),
-            }
-        }))
+        let results = join_in_turns(
+            pods.iter()
+                .map(|pod| async {
+                    if pod.has_finalizer(TRACKING) {
+                        self.remove_finalizer(pod).await?;
+                    }
+                    match self
+                        .pod_control
+                        .delete(&sync.job, pod.name(), pod.uid())
+                        .await
+                    {
+                        Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
+                        _ => Ok(()),
+                    }
+                })
+                .collect(),
+        )
         .await;
         let mut failure = None;
         for (result, pod) in results.into_iter().zip(pods) {
@@ -130,16 +133,21 @@ impl JobController {
 
     /// Deletes what still runs of a job that has ended. Returns how many are on their way out.
     pub(super) async fn delete_active(&self, sync: &mut Sync) -> (i32, Option<Error>) {
-        let results = join_all(sync.active.iter().map(|pod| async {
-            match self
-                .pod_control
-                .delete(&sync.job, pod.name(), pod.uid())
-                .await
-            {
-                Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
-                _ => Ok(i32::from(is_ready(pod))),
-            }
-        }))
+        let results = join_in_turns(
+            sync.active
+                .iter()
+                .map(|pod| async {
+                    match self
+                        .pod_control
+                        .delete(&sync.job, pod.name(), pod.uid())
+                        .await
+                    {
+                        Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
+                        _ => Ok(i32::from(is_ready(pod))),
+                    }
+                })
+                .collect(),
+        )
         .await;
         let (mut deleted, mut failure) = (0, None);
         for result in results {

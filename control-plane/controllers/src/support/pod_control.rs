@@ -4,11 +4,11 @@ use std::future::Future;
 
 use api_client::{Client, DeleteOptions, EventRecorder, EventType, Kind, is_not_found};
 use api_machinery::{Status, scan};
-use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Meta;
 use crate::context::Context;
+use crate::support::join_in_turns;
 
 /// Pods created or deleted at most in one reconciliation of one owner.
 pub(crate) const BURST_REPLICAS: usize = 500;
@@ -92,7 +92,7 @@ pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
     })
 }
 
-/// Creations in flight for one owner. Each call of every other controller waits behind them.
+/// Creations in flight for one owner.
 const BATCH_LIMIT: usize = 32;
 
 /// Calls `create` `count` times in batches that double while all succeed: a mistake shows after one attempt, not after
@@ -104,7 +104,7 @@ where
 {
     let (mut successes, mut batch) = (0, FIRST_BATCH.min(count));
     while batch > 0 {
-        let results = join_all((successes..successes + batch).map(&create)).await;
+        let results = join_in_turns((successes..successes + batch).map(&create).collect()).await;
         successes += results.iter().filter(|result| result.is_ok()).count();
         if let Some(failure) = results.into_iter().find_map(Result::err) {
             return (successes, Some(failure));

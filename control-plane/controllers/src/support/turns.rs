@@ -1,0 +1,52 @@
+//! Many calls for one object, without holding up the work on other objects.
+
+use futures::future::join_all;
+use tokio::sync::Mutex;
+
+/// Runs the calls concurrently, but lets all other tasks run before each one starts. A call does the API server's work in the calling
+/// task, so with `join_all` alone every step of another controller would wait for all of them.
+pub(crate) async fn join_in_turns<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
+    let turn = Mutex::new(());
+    let mut waiting = Vec::new();
+    for call in calls {
+        waiting.push(in_turn(&turn, call));
+    }
+    join_all(waiting).await
+}
+
+async fn in_turn<F: Future>(turn: &Mutex<()>, call: F) -> F::Output {
+    let held = turn.lock().await;
+    tokio::task::yield_now().await;
+    drop(held);
+    call.await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn calls_overlap_and_other_tasks_run_between_their_starts() {
+        static STEPS: AtomicUsize = AtomicUsize::new(0);
+        tokio::spawn(async {
+            loop {
+                STEPS.fetch_add(1, Ordering::Relaxed);
+                tokio::task::yield_now().await;
+            }
+        });
+        let all_started = tokio::sync::Barrier::new(40);
+        let seen = join_in_turns(
+            (0..40)
+                .map(|_| async {
+                    let steps = STEPS.load(Ordering::Relaxed);
+                    all_started.wait().await;
+                    steps
+                })
+                .collect(),
+        )
+        .await;
+        assert!(seen[39] - seen[0] >= 20, "{seen:?}");
+    }
+}
