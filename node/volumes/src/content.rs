@@ -45,7 +45,11 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
         node,
         ..
     } = request;
+    request.pod_size.check()?;
     let (files, refresh_at) = files(pod, volume, sources, node, &volumes.tokens).await?;
+    request
+        .pod_size
+        .add(files.values().map(|file| file.data.len()))?;
     let group = spec::security_context(pod).and_then(|c| c.fs_group);
     // What is secret never reaches a disk.
     let in_memory = volume.config_map.is_none();

@@ -33,6 +33,10 @@ pub enum OperationError {
     KeyNotFound { kind: &'static str, key: String },
     #[error("the volume's files exceed {max_mib} MiB together: list fewer items or sources")]
     TooLarge { max_mib: usize },
+    #[error(
+        "the files of the pod's ConfigMap, Secret, downward API and projected volumes exceed {max_mib} MiB together: mount fewer"
+    )]
+    PodTooLarge { max_mib: usize },
     #[error("projected volume source is not supported")]
     UnsupportedProjection,
     #[error("failed to fetch token: {}", api::message(.0))]

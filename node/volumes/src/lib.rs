@@ -21,6 +21,7 @@ mod local_path;
 mod nfs;
 mod ownership;
 mod plugins;
+mod pod_size;
 mod propagation;
 mod release;
 mod request;
@@ -215,6 +216,7 @@ impl Volumes {
         // Images come with the containers that have them: they may have to be pulled first.
         let all = spec::volumes(pod).iter();
         let all = all.filter(|v| v.image.is_none() && is_used(pod, &v.name));
+        let pod_size = pod_size::PodSize::default();
         let set_up = all.map(|volume| {
             set_up_one(Request {
                 volumes: self,
@@ -223,6 +225,7 @@ impl Volumes {
                 volume,
                 sources,
                 node,
+                pod_size: &pod_size,
             })
         });
         let mut mounted = Mounted::default();

@@ -7,6 +7,7 @@ use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
 
 use super::Volumes;
+use crate::pod_size::PodSize;
 
 /// A volume that a pod wants to have.
 #[derive(Clone, Copy)]
@@ -16,6 +17,7 @@ pub(super) struct Request<'a> {
     pub(super) volume: &'a Volume,
     pub(super) sources: &'a Sources,
     pub(super) node: &'a NodeFields,
+    pub(super) pod_size: &'a PodSize,
     /// The name of the plugin.
     pub(super) plugin: &'static str,
 }

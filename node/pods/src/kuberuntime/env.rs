@@ -33,7 +33,9 @@ pub enum EnvError {
     },
     #[error("environment variable {0} has no supported source")]
     UnsupportedSource(String),
-    #[error("the environment and arguments are larger than 6 MiB: mount large values as a volume")]
+    #[error(
+        "the environment and arguments are larger than 6 MiB, or than an equal share of 60 MiB for the pod's containers: mount large values as a volume"
+    )]
     TooLarge,
     #[error(transparent)]
     FieldRef(#[from] fieldref::FieldRefError),
@@ -48,16 +50,20 @@ fn set(variables: &mut Variables, name: &str, value: String) {
     variables.insert(name.into(), value);
 }
 
-/// Counts the bytes of a container's environment and arguments: a small spec can expand to gigabytes.
-#[derive(Default)]
+/// The containers of a pod get equal shares of this, since the runtime keeps each environment in memory.
+const MAX_POD_BYTES: usize = 60 << 20;
+
+/// The bytes that are left for a container's environment and arguments: a small spec can expand to gigabytes.
 struct Size(usize);
 
 impl Size {
+    fn new(pod: &Pod) -> Self {
+        Self(MAX_BYTES.min(MAX_POD_BYTES / spec::every_container(pod).count().max(1)))
+    }
+
     fn add(&mut self, bytes: usize) -> Result<(), EnvError> {
-        self.0 += bytes;
-        (self.0 <= MAX_BYTES)
-            .then_some(())
-            .ok_or(EnvError::TooLarge)
+        self.0 = self.0.checked_sub(bytes).ok_or(EnvError::TooLarge)?;
+        Ok(())
     }
 }
 
@@ -70,7 +76,7 @@ pub(crate) fn environment(
     volumes: &BTreeMap<String, PathBuf>,
 ) -> Result<Vec<(String, String)>, EnvError> {
     let services = service_variables(pod, sources);
-    let (mut own, mut size) = (Variables::new(), Size::default());
+    let (mut own, mut size) = (Variables::new(), Size::new(pod));
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         for (key, value) in env_from(from, sources)? {

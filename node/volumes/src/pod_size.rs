@@ -1,0 +1,29 @@
+//! Limits the files that the agent writes for one pod. Most are in memory that is not charged to the pod, and a pod can mount one
+//! object a thousand times.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::error::OperationError;
+
+const MAX_MIB: usize = 64;
+/// Even the smallest file takes a page.
+const PAGE_BYTES: usize = 4096;
+
+/// The bytes of the volumes that one round has set up so far.
+#[derive(Default)]
+pub(crate) struct PodSize(AtomicUsize);
+
+impl PodSize {
+    pub(crate) fn check(&self) -> Result<(), OperationError> {
+        match self.0.load(Ordering::Relaxed) <= MAX_MIB << 20 {
+            true => Ok(()),
+            false => Err(OperationError::PodTooLarge { max_mib: MAX_MIB }),
+        }
+    }
+
+    pub(crate) fn add(&self, lengths: impl Iterator<Item = usize>) -> Result<(), OperationError> {
+        let bytes = lengths.map(|length| length.max(PAGE_BYTES)).sum();
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+        self.check()
+    }
+}
