@@ -11,11 +11,8 @@ use crate::row::{Level, Row, key};
 pub fn service(row: Row, service: &Value) -> Row {
     let (spec, external) = (&service["spec"], external_addresses(service));
     let kind = spec.text(&["type"]);
-    let row = match condition(service, "xebec.io/Announced", "False") {
-        _ if kind == "LoadBalancer" && external.is_empty() => row
-            .status(Level::Warning, "Pending")
-            .why("it has no external address"),
-        Some(why) => row.status(Level::Warning, "Not announced").why(why),
+    let row = match balancer_problem(service).filter(|_| kind == "LoadBalancer") {
+        Some((status, why)) => row.status(Level::Warning, status).why(why),
         None => row.status(Level::Ok, "Active"),
     };
     let ports = spec.list(&["ports"]).iter().map(|port| {
@@ -50,6 +47,37 @@ pub fn service(row: Row, service: &Value) -> Row {
             "conditions",
             Value::from_iter(conditions.map(|condition| condition.text(&["message"]))),
         )
+}
+
+/// The status and the reason, if the load balancer does not serve all of the Service.
+fn balancer_problem(service: &Value) -> Option<(&'static str, String)> {
+    let Some(first) = service.list(&["status", "loadBalancer", "ingress"]).first() else {
+        let why = condition(service, "xebec.io/LoadBalancer", "False");
+        return Some((
+            "Pending",
+            why.unwrap_or("it has no external address").to_owned(),
+        ));
+    };
+    if let Some(port) = first
+        .list(&["ports"])
+        .iter()
+        .find(|port| port["error"].is_string())
+    {
+        return Some((
+            "Port unavailable",
+            format!("port {} is not served; its Events say why", port["port"]),
+        ));
+    }
+    let is_pooled = service
+        .list(&["status", "conditions"])
+        .iter()
+        .any(|one| one["reason"] == "PoolAddress");
+    (is_pooled && condition(service, "xebec.io/Announced", "True").is_none()).then(|| {
+        (
+            "Not announced",
+            "no Ready node of version 0.4 or later announces its address".to_owned(),
+        )
+    })
 }
 
 pub fn endpoint_slice(mut row: Row, slice: &Value) -> Row {
@@ -101,4 +129,34 @@ fn external_addresses(object: &Value) -> Vec<&str> {
     let all = object.list(&["status", "loadBalancer", "ingress"]).iter();
     all.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_load_balancer_says_what_it_does_not_serve() {
+        let pooled =
+            json!({"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress"});
+        let pending = json!({"type": "xebec.io/LoadBalancer", "status": "False", "message": "the pool is empty"});
+        let announced = json!({"type": "xebec.io/Announced", "status": "True"});
+        for (ingress, conditions, expected) in [
+            (json!([]), json!([pending]), "the pool is empty"),
+            (json!([{}]), json!([pooled]), "no Ready node"),
+            (json!([{}]), json!([pooled, announced]), "nothing"),
+            (
+                json!([{"ports": [{"port": 80}, {"port": 22, "error": "a"}]}]),
+                json!([]),
+                "port 22",
+            ),
+        ] {
+            let service =
+                json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
+            let why = balancer_problem(&service).map_or("nothing".to_owned(), |(_, why)| why);
+            assert!(why.starts_with(expected), "{why}");
+        }
+    }
 }

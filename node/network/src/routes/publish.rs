@@ -76,7 +76,7 @@ impl Annotations {
 pub(crate) struct Balancing {
     /// The pool addresses that this node holds.
     pub(crate) announced: BTreeSet<IpAddr>,
-    /// Whether it serves Services also at those of its addresses that their status does not list.
+    /// Whether it serves Services at its InternalIP also if their status does not list it.
     pub(crate) at_internal_ip: bool,
 }
 
