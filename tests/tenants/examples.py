@@ -122,10 +122,24 @@ ALTERNATIVES = [
 
 # What a pod adds to its spec to use the object of a kind.
 USERS: dict[str, Json] = {
-    "ConfigMap": {"volumes": [{"name": "v", "configMap": {"name": "extreme"}}]},
+    "ConfigMap": {
+        "volumes": [{"name": "v", "configMap": {"name": "extreme"}}],
+        "containers": [{**CONTAINER, "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
+    },
     "Secret": {"containers": [{**CONTAINER, "envFrom": [{"secretRef": {"name": "extreme"}}]}]},
     "PersistentVolumeClaim": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "extreme"}}]},
     "ResourceClaim": {"resourceClaims": [{"name": "c", "resourceClaimName": "extreme"}]},
     "ResourceClaimTemplate": {"resourceClaims": [{"name": "c", "resourceClaimTemplateName": "extreme"}]},
     "ServiceAccount": {"serviceAccountName": "extreme"},
+}
+
+# Small pods that use the Secret `large` as often as they may.
+REPEATED: dict[str, Json] = {
+    "volumes": {
+        "volumes": [{"name": f"v{n}", "secret": {"secretName": "large"}} for n in range(990)],
+        "containers": [{**CONTAINER, "volumeMounts": [{"name": f"v{n}", "mountPath": f"/v{n}"} for n in range(990)]}],
+    },
+    "containers": {
+        "containers": [{**CONTAINER, "name": f"c{n}", "envFrom": [{"secretRef": {"name": "large"}}]} for n in range(500)],
+    },
 }

@@ -1,7 +1,6 @@
 """A master with its node under a memory cap, and clients of its API."""
 
 import base64
-import contextlib
 import http.client
 import json
 import os
@@ -15,6 +14,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from cgroup import MemoryCgroup
 
 Json = Any
 
@@ -84,21 +85,21 @@ class Client:
 
 
 class Master:
-    """It is killed when it and its helper programs, without the container runtime, pass the cap."""
+    """It shares the cap with its helper programs and containerd. Only containers are outside."""
 
     def __init__(self, program: Path, images: Path) -> None:
         self.program, self.directory = program, Path(tempfile.mkdtemp())
         self.peak_megabytes = 0
-        self.family: list[int] = []
+        self.cgroup = MemoryCgroup(CAP_MEGABYTES)
         (self.directory / "agent/images").mkdir(parents=True)
         shutil.copy(images, self.directory / "agent/images")
         self.data_dir = f"--data-dir={self.directory}"
         flags = [self.data_dir, "--node-name=node", "--eviction-hard=memory.available<100Mi"]
         with (self.directory / "log").open("w") as log:
-            self.process = subprocess.Popen([program, "server", *flags], stdout=log, stderr=log)
+            self.process = subprocess.Popen([*self.cgroup.wrapper(), program, "server", *flags], stdout=log, stderr=log)
         self.log = (self.directory / "log").open(errors="replace")
         self.proc = Path(f"/proc/{self.process.pid}")
-        threading.Thread(target=self.enforce_cap, daemon=True).start()
+        threading.Thread(target=self.measure_memory, daemon=True).start()
         kubeconfig = self.directory / "server/admin.kubeconfig"
         wait("the node is ready", lambda: self.run("status", "--check=node", f"--kubeconfig={kubeconfig}"))
         pem = self.directory / "admin.pem"
@@ -118,18 +119,9 @@ class Master:
         self.process.wait()
         self.run("halt", "--purge", self.data_dir)
 
-    def enforce_cap(self) -> None:
-        own = re.compile(rf"(?m)^P?Pid:\t{self.process.pid}$")
+    def measure_memory(self) -> None:
         while self.process.poll() is None:
-            statuses = {int(pid): read(Path(f"/proc/{pid}/status")) for pid in os.listdir("/proc") if pid.isdigit()}
-            family = {pid: text for pid, text in statuses.items() if own.search(text) and "containerd" not in text}
-            self.family = list(family)
-            kilobytes = sum(map(int, re.findall(r"RssAnon:\s*(\d+)", "".join(family.values()))))
-            self.peak_megabytes = max(self.peak_megabytes, kilobytes // 1024)
-            if self.peak_megabytes > CAP_MEGABYTES:
-                for pid in family:
-                    with contextlib.suppress(ProcessLookupError):
-                        os.kill(pid, 9)
+            self.peak_megabytes = max(self.peak_megabytes, self.cgroup.megabytes())
             time.sleep(0.2)
 
     def cpu_seconds(self) -> float:
@@ -140,8 +132,8 @@ class Master:
     def is_idle(self) -> bool:
         before = self.cpu_seconds()
         time.sleep(0.3)
-        helpers = [pid for pid in self.family if pid != self.process.pid]
-        runs = any(") R " in read(Path(f"/proc/{pid}/stat")) for pid in helpers)
+        helpers = [read(Path(f"/proc/{pid}/stat")) for pid in self.cgroup.processes()]
+        runs = any(f") R {self.process.pid} " in stat and "containerd" not in stat for stat in helpers)
         return not runs and self.cpu_seconds() - before < 0.03
 
     def new_panics(self) -> list[str]:

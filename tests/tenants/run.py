@@ -11,8 +11,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from examples import REPEATED
 from kinds import Kind, writable_kinds
-from master import CAP_MEGABYTES, ERRORS, Client, Master, within
+from master import ERRORS, Client, Master, within
 from users import Careless, Neighbour
 
 # The master's CPU time for the whole life of one object, with the attempts that it rejects, in the tests' build.
@@ -41,7 +42,7 @@ class Cluster:
                 faults += master.failing_checks()
         except ERRORS as error:
             faults.append(str(error))
-        if master.peak_megabytes > CAP_MEGABYTES:
+        if master.cgroup.has_killed():
             faults.append("killed at the memory cap")
         if cpu > CASE_CPU_SECONDS:
             faults.append("too much CPU time")
@@ -69,6 +70,7 @@ def main() -> int:
         parser.error("run this through scripts/sandbox.sh")
     cluster = Cluster(arguments.program, arguments.images)
     cases: list[tuple[str, Callable[[Careless], str | None]]] = [("parameters", Careless.send_extreme_parameters)]
+    cases += [(f"one Secret in many {name}", partial(Careless.repeat_secret, spec=spec)) for name, spec in REPEATED.items()]
     for kind in writable_kinds(cluster.careless.client, "careless"):
         cases += [(name, partial(life, kind, create)) for name, create in kind.cases(arguments.whole)]
     cases = [case for case in cases if re.search(arguments.only, case[0])]

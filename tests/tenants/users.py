@@ -6,7 +6,7 @@ import time
 
 from examples import CONTAINER, LABELS, POD, SELECTOR, TEMPLATE, USERS
 from kinds import Kind
-from master import ERRORS, Client, FaultError, Master, wait, within
+from master import ERRORS, Client, FaultError, Json, Master, wait, within
 
 QUOTA = {"pods": 3, "persistentvolumeclaims": 10, "count/resourceclaims.resource.k8s.io": 10, "count/jobs.batch": 10}
 DEVICES = "/apis/resource.k8s.io/v1"
@@ -134,6 +134,17 @@ class Careless:
         wait("its pods are deleted", lambda: not [is_gone(f"{PODS}/{pod}") for pod in self.pods("labelSelector=!standing")])
         self.client.must("DELETE", "/api/v1/namespaces/careless/persistentvolumeclaims")
         self.settle()
+
+    def repeat_secret(self, spec: Json) -> str:
+        namespace = "/api/v1/namespaces/careless"
+        self.client.create(f"{namespace}/secrets", "large", stringData={f"k{n}": "a" * 100_000 for n in range(10)})
+        uid = self.client.create(PODS, "user", spec=POD | spec)["metadata"]["uid"]
+        events = f"{namespace}/events?fieldSelector=involvedObject.uid={uid}"
+        wait("an Event names the limit", lambda: " MiB" in str(self.client.must("GET", events)))
+        self.client.must("DELETE", f"{PODS}/user")
+        self.client.must("DELETE", f"{namespace}/secrets/large")
+        wait("the pod is deleted", lambda: not self.pods("labelSelector=!standing"))
+        return "an Event names the limit"
 
     def send_extreme_parameters(self) -> str:
         pod = f"{PODS}/{self.pods('fieldSelector=status.phase=Running')[0]}"

@@ -6,8 +6,7 @@ use anyhow::{Result, ensure};
 use tests::{binary, example_images, repository};
 
 /// Every kind's highest numbers, and the largest objects of the kinds that cost the most.
-const CASES: &str =
-    "parameters|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
+const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]
 fn its_neighbour_notices_nothing() -> Result<()> {
