@@ -16,6 +16,8 @@ pub use openrc::is_shutting_down as openrc_is_shutting_down;
 pub use systemd::runs as systemd_runs;
 
 pub const CONFIG_DIR: &str = "/etc/xebec";
+/// The default of `--offline-key-file`.
+pub const OFFLINE_KEY: &str = "/etc/xebec/offline.key";
 /// Where a package has the binary.
 pub const PACKAGED: &str = "/usr/bin/xebec";
 /// Where it is without a package.

@@ -42,7 +42,7 @@ pub struct NodeArgs {
     #[arg(
         long,
         value_name = "FILE",
-        default_value = "/etc/xebec/offline.key",
+        default_value = crate::service::OFFLINE_KEY,
         requires = "offline_start"
     )]
     pub offline_key_file: PathBuf,

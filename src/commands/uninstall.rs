@@ -50,6 +50,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             service.previous_config_file(),
             config,
             crate::cli::kubeconfig::SHARED.into(),
+            service::OFFLINE_KEY.into(),
             LOCAL.into(),
             OPT.into(),
         ]);
