@@ -317,10 +317,8 @@ async fn start(
     masters::warn_about_two(&store);
     show_metrics(&store, front, living, &control_plane, identified, lifetime);
     // Not before the store holds the cluster's keys.
-    if let Some(saving) = saving {
-        let saving = stop.clone().run_until_cancelled_owned(saving);
-        lifetime.tasks.spawn(saving);
-    }
+    let saving = saving.map(|saving| stop.clone().run_until_cancelled_owned(saving));
+    let _detached = saving.map(|saving| lifetime.tasks.spawn(saving));
     let api = SocketAddr::new(identified.advertise_address, port);
     Ok(Running {
         control_plane,
