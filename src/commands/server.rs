@@ -129,7 +129,11 @@ pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     // A master that joins learns the cluster's ranges only then.
     match args.join {
         Some(_) => Ok(()),
-        None => settings::check_address(&args.master_options(), &settings, own),
+        None => Ok(settings::check_address(
+            &args.master_options(),
+            &settings,
+            own,
+        )?),
     }
 }
 
