@@ -2,18 +2,10 @@
 # and all that they depend on in the distribution that builds it.
 system=$(. /etc/os-release && echo "$ID$VERSION_ID")
 bundle=$work/xebec-bundle
-mkdir -p "$bundle/packages/partial" "$work/lists/partial"
-# As on a machine of $ARCH on which nothing is installed.
-fetch() {
-    apt-get -qq -o "APT::Architecture=$debian_arch" -o "APT::Architectures=$debian_arch" -o APT::Sandbox::User=root \
-        -o Dir::State::status=/dev/null -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" \
-        -o "Dir::Cache::archives=$bundle/packages" -o Debug::NoLocking=1 "$@" >/dev/null
-}
-fetch update
-fetch satisfy --download-only --no-install-recommends "$depends, busybox-static, wireguard-tools"
+download "$bundle/packages" "$depends, busybox-static, wireguard-tools"
 
 dpkg-deb --extract "$bundle"/packages/busybox-static_* "$work/busybox"
-rm -r "$bundle"/packages/{partial,busybox-static_*}
+rm "$bundle"/packages/busybox-static_*
 ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$(find "$work/busybox" -path '*/bin/busybox') \
     scripts/build-example-image.sh "$work/example/usr/share/xebec/images/xebec-example.tar"
 install -D -m 644 -t "$work/example/usr/share/doc/xebec-example" "$work/busybox/usr/share/doc/busybox-static/copyright"

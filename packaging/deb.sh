@@ -14,7 +14,7 @@ deb() {
     dpkg-deb --root-owner-group -Zgzip "-z$LEVEL" --build "$1" "$3/${2}_${version}_$debian_arch.deb" >/dev/null
 }
 
-depends='libc6 (>= 2.35), libstdc++6 (>= 12), containerd (>= 1.6) | containerd.io, runc | containerd.io'
+depends='containerd (>= 1.6) | containerd.io, runc | containerd.io'
 depends+=', containernetworking-plugins, nftables, e2fsprogs, mount, ca-certificates'
 cp -al "$root" "$work/deb"
 mv "$work/deb/usr/lib" "$work/deb/lib"
@@ -24,7 +24,7 @@ install -D -t "$work/deb/DEBIAN" packaging/deb/*
 deb "$work/deb" xebec "$OUT" <<FIELDS
 Depends: $depends
 Recommends: wireguard-tools
-Suggests: openssh-client, xfsprogs, nfs-common
+Suggests: openssh-client, xfsprogs, nfs-common, slirp4netns
 Description: $summary
 $(sed 's/^/ /' <<<"$description")
 FIELDS

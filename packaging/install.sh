@@ -1,5 +1,5 @@
 #!/bin/sh
-# Downloads a release of Xebec, checks it, and installs it with the machine's package manager. Arguments go to `xebec install`:
+# Downloads a release of Xebec, checks it, and installs it with apt-get or dnf, or else into /opt/xebec. Arguments go to `xebec install`:
 #
 #   curl -fsSL URL/install.sh | sh -s - server
 #   curl -fsSL URL/install.sh | XEBEC_TOKEN=K10… sh -s - agent --server https://MASTER:6443
@@ -16,12 +16,14 @@ main() {
     url=${XEBEC_URL:-@RELEASE_URL@}
     case $url in @*) fail "this copy belongs to no release: set XEBEC_URL to a folder with the files of 'make package'" ;; esac
     [ "$(id -u)" = 0 ] || fail "installing needs root: pipe into 'sudo sh'"
+    xebec=xebec
     if command -v apt-get >/dev/null; then
         pattern="xebec_.*_$(dpkg --print-architecture)\.deb"
     elif command -v dnf >/dev/null; then
         pattern="xebec-.*\.$(uname -m)\.rpm"
     else
-        fail "this machine has neither apt-get nor dnf: install the .tar.gz from $url"
+        pattern="xebec-node-.*-$(uname -m)\.tgz"
+        xebec=/opt/xebec/bin/xebec
     fi
 
     work=$(mktemp -d)
@@ -33,16 +35,17 @@ main() {
     package=${line##* }
     echo "Downloading $package"
     download "$package"
-    echo "$line" | sha256sum --check --status || fail "$package does not match its checksum; nothing was installed"
+    echo "$line" | sha256sum -c >/dev/null 2>&1 || fail "$package does not match its checksum; nothing was installed"
 
     case $package in
     *.deb) apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "./$package" ;;
     *.rpm) dnf install --assumeyes "./$package" ;;
-    esac </dev/null || fail "the package manager could not install $package"
+    *.tgz) mkdir -p /opt && tar -xzf "$package" -C /opt ;;
+    esac </dev/null || fail "cannot install $package"
     if [ $# -gt 0 ]; then
-        xebec install "$@" </dev/null
+        "$xebec" install "$@" </dev/null
     else
-        echo "Done. 'xebec install server' makes this machine the first master."
+        echo "Done. '$xebec install server' makes this machine the first master."
     fi
 }
 

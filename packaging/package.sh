@@ -6,25 +6,36 @@
 #   PGO=FILE        profile-guided by such a profile
 #   BINARY=FILE     packs that binary, and compiles nothing
 #   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]
+#   FORMATS=…       some of "deb rpm bundle node image"; the bundle needs the deb, and the image needs the node archive
 #   LEVEL=1         compresses sooner
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
-: "${ARCH:=$(uname -m)}" "${OUT:=dist}" "${CARGO_TARGET_DIR:=$PWD/target}" "${LEVEL:=9}"
+: "${ARCH:=$(uname -m)}" "${OUT:=dist}" "${CARGO_TARGET_DIR:=$PWD/target}" "${LEVEL:=9}" "${FORMATS:=deb rpm bundle node image}"
 : "${SOURCE_DATE_EPOCH:=$(git log -1 --format=%ct)}"
 export LC_ALL=C TZ=UTC SOURCE_DATE_EPOCH
 
 fail() { echo "error: $*" >&2; exit 1; }
-# compile [FLAG]...: builds $compiled, without this machine's paths in it.
+# compile [FLAG]...: builds $compiled, statically linked and without this machine's paths in it.
 compile() {
     local home=${CARGO_HOME:-$HOME/.cargo}
     local flags=("--remap-path-prefix=$home=/cargo" "--remap-path-prefix=$CARGO_TARGET_DIR=/target" "$@")
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
         TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
-        cargo build --release --locked --bin xebec --target "$triple"
+        cargo rustc --release --locked --bin xebec --target "$triple" -- -Ctarget-feature=+crt-static
 }
-# pack FOLDER NAME: a tar stream in which only names, modes and contents count.
-pack() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$1" "$2"; }
+# pack FOLDER NAME...: a tar stream in which only names, modes and contents count.
+pack() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$@"; }
+# download FOLDER DEPENDENCIES [OPTION OF APT]...: the debs that a machine of $ARCH needs on which nothing is installed.
+download() {
+    mkdir -p "$1/partial" "$work/lists/partial"
+    local apt=(apt-get -qq -o "APT::Architecture=$debian_arch" -o "APT::Architectures=$debian_arch" -o APT::Sandbox::User=root
+        -o Dir::State::status=/dev/null -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" -o "Dir::Cache::archives=$1"
+        -o Debug::NoLocking=1 "${@:3}")
+    "${apt[@]}" update >/dev/null
+    "${apt[@]}" satisfy --download-only --no-install-recommends "$2" >/dev/null
+    rmdir "$1/partial"
+}
 
 case $ARCH in
     x86_64) debian_arch=amd64 ;;
@@ -44,7 +55,7 @@ OUT=$(realpath "$OUT")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-for step in tools training binary tree deb rpm bundle; do
+for step in tools training binary tree $FORMATS; do
     echo "==> Packages for $ARCH: $step"
     . "packaging/$step.sh"
 done

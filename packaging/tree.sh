@@ -14,6 +14,12 @@ xebec completion fish | put share/fish/vendor_completions.d/xebec.fish
 xebec manual "$tree/share/man/man1"
 gzip -9n "$tree"/share/man/man1/*
 python3 packaging/sbom.py "$triple" "$OUT/$name.cdx.json" "$tree/share/doc/xebec/THIRD-PARTY-LICENSES"
+# The binary also contains the C and C++ libraries of the machine that links it.
+for library in libc6 libstdc++6; do
+    dpkg-query --show --showformat '== ${source:Package} ${source:Version} (sources: apt-get source ${source:Package}=${source:Version})\n\n' \
+        "$library:$(dpkg --print-architecture)"
+    cat "/usr/share/doc/$library/copyright"
+done | cat - /usr/share/common-licenses/LGPL-2.1 >>"$tree/share/doc/xebec/THIRD-PARTY-LICENSES"
 pack "$work" "$name" | gzip "-${LEVEL}n" >"$OUT/$name.tar.gz"
 
 root=$work/root

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install node-simulation containerd kubelet upgrade import migrate clients tenants load cargo-install vm chaos)
+all=(simulation install platforms node-simulation containerd kubelet upgrade import migrate clients tenants load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -46,6 +46,7 @@ run_part() {
         scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && scripts/build-example-image.sh "$images" &&
             scripts/sandbox.sh python3 -B tests/tenants/run.py "$CARGO_TARGET_DIR/quick/xebec" "$images" --whole
         ;;
+    platforms) tests/platforms/test.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;

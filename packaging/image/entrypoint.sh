@@ -1,0 +1,83 @@
+#!/bin/sh
+# The entry point of the image: it prepares the container as an init system prepares a machine, and runs `xebec ARGUMENTS` under tini,
+# which reaps orphans.
+set -eu
+DATA=/var/lib/xebec
+CGROUPS=/sys/fs/cgroup
+# By their paths, because this shell prefers its own applets.
+mount() { /opt/xebec/libexec/mount -n "$@"; }
+UNSHARE=/opt/xebec/libexec/fallback/unshare
+
+# In a new cgroup namespace, new mounts have the container's cgroup as their root. Pods then count against the container's limits, and
+# the nodes of one host do not share `kubepods`.
+mount_cgroups() {
+    if [ -e $CGROUPS/cgroup.controllers ]; then
+        umount -l $CGROUPS
+        mount -t cgroup2 cgroup2 $CGROUPS
+        delegate_controllers
+        return
+    fi
+    hierarchies=$(grep -E "^\S+ $CGROUPS/\S+ cgroup2? " /proc/mounts | sed 's/,release_agent=[^, ]*//')
+    echo "$hierarchies" | while read -r _ point type options _; do
+        umount -l "$point"
+        mount -t "$type" -o "$options,rw" cgroup "$point"
+    done
+}
+
+# In cgroup v2 only a cgroup without processes can delegate. `docker exec` may add one at any moment.
+delegate_controllers() {
+    mkdir -p $CGROUPS/init
+    for _ in 1 2 3 4 5; do
+        while read -r pid; do echo "$pid" 2>/dev/null >$CGROUPS/init/cgroup.procs || true; done <$CGROUPS/cgroup.procs
+        ! sed 's/[^ ][^ ]*/+&/g' $CGROUPS/cgroup.controllers >$CGROUPS/cgroup.subtree_control || return 0
+    done
+    echo "error: cannot enable the cgroup controllers of this container" >&2
+    exit 1
+}
+
+# A node sets sysctls such as kernel.panic, which here would be the host's. User namespaces need one complete mount of proc.
+protect_sysctls() {
+    mount -t proc -o X-mount.mkdir proc /run/proc
+    for group in fs kernel vm; do mount --bind -o ro /proc/sys/$group /proc/sys/$group; done
+}
+
+prepare_node() {
+    mount_cgroups
+    protect_sysctls
+    # A restart of the container is a reboot. The rest of /run may hold the engine's secrets.
+    for folder in containerd netns xebec; do mount -t tmpfs -o mode=755,X-mount.mkdir tmpfs /run/$folder; done
+    mount --make-rshared /
+    # For local volumes. The kernel creates loop devices on demand, but only in the host's /dev.
+    for number in $(seq 0 127); do [ -e "/dev/loop$number" ] || mknod -m 600 "/dev/loop$number" b 7 "$number"; done
+    link /opt/xebec/share/xebec/images/xebec-example.tar $DATA/agent/images/xebec-example.tar
+}
+
+# link TARGET PATH, unless something is there.
+link() {
+    (umask 077 && mkdir -p "${2%/*}")
+    [ -e "$2" ] || [ -L "$2" ] || ln -s "$1" "$2" || echo "warning: $1 is not used" >&2
+}
+
+# The paths and the log line are those that the k3s module of testcontainers expects.
+prepare_server() {
+    export K3S_KUBECONFIG_OUTPUT="${K3S_KUBECONFIG_OUTPUT:-/etc/rancher/k3s/k3s.yaml}"
+    export XEBEC_KUBECONFIG_SERVER="${XEBEC_KUBECONFIG_SERVER:-https://127.0.0.1:6443}"
+    link /var/lib/rancher/k3s/server/manifests $DATA/server/manifests
+    link $DATA/server/admin.kubeconfig /root/.kube/config
+    for delay in $(yes 0.2 | head -n 50) $(yes 2 | head -n 300); do
+        sleep "$delay"
+        xebec status --check node >/dev/null 2>&1 || continue
+        echo "The node is Ready (for testcontainers: Node controller sync successful)"
+        break
+    done &
+}
+
+if [ "${1-}" = --in-cgroup-namespace ]; then
+    shift
+    prepare_node
+elif [ "${1-}" = server ] || [ "${1-}" = agent ]; then
+    ! $UNSHARE --cgroup true 2>/dev/null || exec $UNSHARE --cgroup "$0" --in-cgroup-namespace "$@"
+    echo "warning: this container is not privileged, so it cannot run pods: add --privileged, or run 'server --disable-agent'" >&2
+fi
+[ "${1-}" != server ] || prepare_server
+exec tini -s -- xebec "$@"

@@ -1,0 +1,31 @@
+# A step of package.sh: the node archive. It is unpacked into /opt, and brings the programs that a node needs (docs/adr/0120).
+# shellcheck shell=bash disable=SC2154
+node=$work/node/opt/xebec
+debs=$work/debian-13
+mkdir -p "$node" "$debs"
+
+signed='deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org'
+printf '%s\n' "$signed/debian trixie main" "$signed/debian-security trixie-security main" >"$work/debian-13.list"
+needed='containerd, runc, containernetworking-plugins, nftables, wireguard-tools, mount, util-linux, e2fsprogs'
+download "$debs" "$needed, busybox-static, tini, ca-certificates" -o "Dir::Etc::SourceList=$work/debian-13.list" -o Dir::Etc::SourceParts=-
+for file in "$debs"/*.deb; do dpkg-deb --extract "$file" "${file%.deb}"; done
+
+# node/io/src/program.rs says which of these come before the host's programs.
+programs=(
+    libexec/{containerd,containerd-shim-runc-v2,ctr,runc,mount,losetup,blkid,fsck,mkfs.ext4,e2fsck,resize2fs}
+    libexec/cni/{bridge,host-local,loopback,portmap,bandwidth,tuning}
+    libexec/fallback/{nft,wg,unshare,busybox,tini}
+)
+if command -v micromamba >/dev/null; then
+    # This runc replaces Debian's 1.1, which is no longer maintained upstream.
+    micromamba create --yes --quiet --no-deps --prefix "$work/conda" --platform "linux-${ARCH#x86_}" --channel conda-forge \
+        kubernetes-helm=4 kubernetes-client runc >/dev/null
+    programs+=(libexec/fallback/helm bin/kubectl)
+else
+    echo "warning: without micromamba, the node archive and the image have no helm, no kubectl, and an older runc" >&2
+fi
+
+cp -al "$root"/usr/{bin,share} "$node"
+python3 packaging/programs.py "$debs" "$work/conda" "$node" "$OUT/xebec-node-$version-$ARCH.cdx.json" "${programs[@]}"
+ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$node/libexec/fallback/busybox scripts/build-example-image.sh "$node/share/xebec/images/xebec-example.tar"
+pack "$work/node/opt" xebec | gzip "-${LEVEL}n" >"$OUT/xebec-node-$version-$ARCH.tgz"

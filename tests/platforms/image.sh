@@ -1,0 +1,80 @@
+#!/usr/bin/env bash
+# image.sh testcontainers|compose...: the image under podman, as testcontainers' k3s module runs it, or as three masters.
+# shellcheck source=common.sh
+. "$(dirname "$0")/common.sh"
+export KUBECONFIG=$TMPDIR/kubeconfig CONTAINERS_CONF=$TMPDIR/containers.conf CONTAINERS_STORAGE_CONF=$TMPDIR/storage.conf
+
+load_image() {
+    # The sandbox has no systemd, and may not raise limits.
+    printf '%s\n' '[containers]' "default_ulimits = ['nofile=$(ulimit -Hn):$(ulimit -Hn)', 'nproc=4096:4096']" 'log_driver = "k8s-file"' \
+        'http_proxy = false' '[engine]' 'cgroup_manager = "cgroupfs"' 'runtime = "runc"' 'events_logger = "none"' 'lock_type = "file"' \
+        '[network]' "network_config_dir = '$TMPDIR/networks'" >"$CONTAINERS_CONF"
+    printf '%s\n' '[storage]' 'driver = "overlay"' "graphroot = '$TMPDIR/storage'" 'runroot = "/run/storage"' >"$CONTAINERS_STORAGE_CONF"
+    podman load --quiet --input "$XEBEC_PACKAGES"/xebec-image-*-"$(uname -m)".tar
+    image=$(podman images --format '{{.Repository}}:{{.Tag}}')
+    trap '[ $? = 0 ] || podman ps --all --quiet | xargs -rn 1 podman logs --names --tail 30' EXIT
+}
+
+use() { podman cp "$1:/etc/rancher/k3s/k3s.yaml" "$KUBECONFIG"; }
+has_no_zombies() { ! prints '^Z' podman exec "$1" ps -o stat; }
+
+with_testcontainers() {
+    step "The container starts as testcontainers starts k3s"
+    podman create --name k3s --privileged --cgroupns host --tmpfs /run --tmpfs /var/run --publish 6443:6443 --env K3S_KUBECONFIG_MODE=644 \
+        "$image" server --disable=traefik --tls-san=localhost
+    podman cp packaging/examples/hello.yaml k3s:/var/lib/rancher/k3s/server/manifests/
+    podman start k3s
+    eventually prints 'Node controller sync successful' podman logs k3s
+    use k3s
+    prints ' Ready' kubectl --server https://localhost:6443 get nodes
+    step "Its manifest is applied, and an image is imported"
+    eventually example_responds
+    podman exec k3s ctr -n=k8s.io images import /opt/xebec/share/xebec/images/xebec-example.tar
+    step "Pods stay in the container's cgroup, and leave no zombies"
+    write_to_volume
+    prints 'memory.*libpod.*/kubepods|^0::.*libpod.*/kubepods' cat "/proc/$(pgrep --newest --full '^sleep 86400')/cgroup"
+    kubectl delete pods --selector app=hello --grace-period 1
+    eventually has_no_zombies k3s
+    step "Pods and their data come back after a restart"
+    podman restart k3s
+    eventually volume_is_kept
+    eventually example_responds
+    eventually podman exec k3s xebec status
+    podman rm --force --volumes k3s
+
+    step "A master without a node needs no privileges"
+    podman run --detach --name api --publish 6443:6443 "$image" server --disable-agent
+    eventually use api
+    eventually kubectl create configmap written
+    podman rm --force --volumes api
+}
+
+all_are_healthy() { [ "$(kubectl get nodes | grep -c ' Ready')" = 3 ] && for n in 1 2 3; do podman exec xebec-$n xebec status || return; done; }
+
+with_compose() {
+    local leader
+    step "Three masters start at once"
+    XEBEC_TOKEN=$(openssl rand -hex 16) podman-compose --project-name xebec --file "$XEBEC_PACKAGES/xebec-compose.yaml" up --detach >/dev/null
+    eventually use xebec-1
+    eventually all_are_healthy
+    kubectl apply -f packaging/examples/hello.yaml
+    eventually example_responds
+
+    step "They survive the kill of the leader"
+    leader=$(podman exec xebec-1 xebec member list | sed -n 's/.*master-\(.\) .*leader.*/\1/p')
+    use "xebec-$((${leader:?} % 3 + 1))"
+    podman stop --time 0 "xebec-$leader"
+    eventually kubectl create configmap without-the-leader
+
+    step "They come back after all are restarted"
+    podman stop --all
+    podman start --all
+    eventually all_are_healthy
+    kubectl get configmap without-the-leader
+    eventually example_responds
+    podman rm --force --all
+}
+
+load_image
+for scenario; do "with_$scenario"; done
+step "Passed"
