@@ -25,15 +25,70 @@ jobs:
       - uses: ./.github/actions/prepare
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" .ci/run
 
-  long:
+  # Not part of the gate, because a new advisory must not fail an unchanged tree there.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  last-release:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/cache@v4
+        with:
+          path: ~/test-data
+          key: released-${{ hashFiles('CHANGELOG.md') }}
+          restore-keys: released-
+      - run: sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
+      - run: XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
+      - uses: actions/upload-artifact@v4
+        with:
+          name: test-data
+          path: ~/test-data
+          if-no-files-found: error
+          retention-days: 1
+
+  long:
+    needs: last-release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        part: [simulation, install, node-simulation, containerd, upgrade, clients, load, cargo-install, vm, chaos-store, chaos-cluster, chaos-distance, chaos-nodes, chaos-operations]
+        part:
+          - simulation
+          - install
+          - platforms
+          - node-simulation
+          - containerd
+          - kubelet
+          - upgrade
+          - import
+          - migrate
+          - clients
+          - tenants
+          - load
+          - cargo-install
+          - vm
+          - chaos-store
+          - chaos-cluster
+          - chaos-distance
+          - chaos-nodes
+          - chaos-operations
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/prepare
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" make test-long PARTS=${{ matrix.part }}
+      - uses: actions/download-artifact@v4
+        with:
+          name: test-data
+          path: ~/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make test-long PARTS=${{ matrix.part }}

@@ -15,35 +15,92 @@ jobs:
           - { arch: x86_64, runner: ubuntu-24.04 }
           - { arch: aarch64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    # Debian 12: the bundle is for the distribution that builds it, and the binary needs no newer glibc.
+    # Debian 12: the bundle is for the distribution that builds it.
     container: rust:1-bookworm
     timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
       - name: The tag names the version
         run: grep -x "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD" && make kubectl package
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.arch }}
           path: dist/xebec[-_]*
 
-  publish:
+  gate:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+
+  # Runs nodes from the very files that are published.
+  test-packages:
     needs: package
+    strategy:
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - uses: actions/download-artifact@v4
+        with:
+          name: ${{ matrix.arch }}
+          path: dist
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_PACKAGES=$PWD/dist" make test-long PARTS=platforms
+
+  publish:
+    needs: [gate, advisories, test-packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      packages: write
+      # cosign signs with the workflow's identity, so there is no key to keep.
+      id-token: write
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
           path: dist
           merge-multiple: true
-      - name: Add the installer and the checksums
+      - uses: sigstore/cosign-installer@v3
+      - name: Push and sign one image for both architectures
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}
+          # podman and cosign both read Docker's credentials.
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          podman manifest create release
+          for archive in "$PWD"/dist/xebec-image-*.tar; do podman manifest add release "oci-archive:$archive"; done
+          podman manifest push --all --digestfile digest release "docker://$image:${GITHUB_REF_NAME#v}"
+          cosign sign --yes --recursive "$image@$(cat digest)"
+          sed -i "s,localhost/xebec:,$image:," dist/xebec-compose.yaml
+      - name: Add the installer, and sign the checksums of all files
         run: |
           url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
           sed "s,@RELEASE_URL@,$url," packaging/install.sh >dist/install.sh
           cd dist && sha256sum xebec[-_]* install.sh >SHA256SUMS
+          cosign sign-blob --yes --bundle SHA256SUMS.bundle SHA256SUMS
       - name: Publish, with this version's part of the changelog
         env:
           GH_TOKEN: ${{ github.token }}
