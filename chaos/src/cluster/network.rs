@@ -173,8 +173,12 @@ impl Network {
 }
 
 fn ruleset(drops: &[Drop]) -> String {
-    let mut text =
-        "table ip chaos\ndelete table ip chaos\ntable ip chaos { chain in {\n".to_owned();
+    let mut text = "table ip chaos\ndelete table ip chaos\n".to_owned();
+    // After `flush-rules`, a node is expected to restore every table that was there.
+    if drops.is_empty() {
+        return text;
+    }
+    text += "table ip chaos { chain in {\n";
     text += "type filter hook input priority 0; policy accept;\n";
     for Drop { from, percent } in drops {
         let share = match percent {
