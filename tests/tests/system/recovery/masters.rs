@@ -309,3 +309,33 @@ fn every_command_reaches_the_api_whatever_the_proxy_variables_say() -> Result<()
     }
     Ok(())
 }
+
+#[test]
+fn a_master_starts_while_a_webhook_for_everything_is_down() -> Result<()> {
+    let mut cluster = Cluster::control_plane()?;
+    let webhook = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: down}
+webhooks:
+- name: down.example.org
+  clientConfig: {service: {namespace: default, name: down}}
+  rules: [{operations: ['*'], apiGroups: ['*'], apiVersions: ['*'], resources: ['*']}]
+  sideEffects: None
+  admissionReviewVersions: [v1]
+";
+    cluster.kubectl()?.run_with("create -f -", webhook)?;
+    cluster.stop()?;
+    cluster.spawn()?;
+    eventually("the second start is complete", WAIT_TIMEOUT, || {
+        ensure!(
+            std::fs::read_to_string(cluster.log())?
+                .matches("xebec server is ready")
+                .count()
+                == 2
+        );
+        Ok(())
+    })?;
+    ensure!(cluster.kubectl()?.run("create configmap a").is_err());
+    Ok(())
+}
