@@ -17,6 +17,8 @@ use super::{peers, rejoin};
 
 /// A store that takes longer to open fails a check.
 const SLOW_OPEN: Duration = Duration::from_secs(5);
+/// The store looks for damage every second.
+const DAMAGE_NOTICED: Duration = Duration::from_secs(3);
 const RECOVERY_ADVICE: &str = "If no majority of the masters has good data, run `xebec cluster reset` on a master that has, or else \
     `xebec cluster restore SNAPSHOT` (docs/disaster-recovery.md)";
 /// A member that takes no connection within this is not running.
@@ -253,6 +255,17 @@ pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     tokio::select! {
         why = store.ended() => removed(server, &why),
         error = fenced.wait(server) => error.into(),
+    }
+}
+
+/// A start may fail on a damaged block before the store has acted on the damage. It must then lead to a repair, or name the way out.
+pub async fn failed_start(store: &Store, error: Error) -> Error {
+    if !format!("{error:#}").contains("Corruption") {
+        return error;
+    }
+    match tokio::time::timeout(DAMAGE_NOTICED, store.ended()).await {
+        Ok(why) => anyhow::anyhow!(why),
+        Err(_) => anyhow::anyhow!("the datastore is damaged: {error:#}. {RECOVERY_ADVICE}"),
     }
 }
 

@@ -33,6 +33,8 @@ struct Member {
 pub struct Redundancy {
     pub voters: usize,
     pub healthy_voters: usize,
+    /// Healthy voters may still be unable to elect one, for example while one of them has a new address.
+    pub lacks_leader: bool,
     /// The longest round trip to another member.
     pub round_trip_ms: u64,
     /// Each with whom it concerns: `master NAME`, `witness NAME` or `masters`.
@@ -44,9 +46,8 @@ pub struct Redundancy {
 impl Redundancy {
     pub fn of(store: &Store) -> Self {
         let (health, status) = (store.health(), store.status());
-        let members = health.members.into_iter().map(|mut health| {
+        let members = health.members.into_iter().map(|health| {
             let id = health.id;
-            health.responds &= id != status.member_id || !store.awaits_move();
             let named = status
                 .members
                 .iter()
@@ -63,11 +64,14 @@ impl Redundancy {
                 health,
             }
         });
-        Self::assess(
-            &Vec::from_iter(members),
-            health.election_timeout,
-            Timestamp::now(),
-        )
+        Self {
+            lacks_leader: status.leader.is_none(),
+            ..Self::assess(
+                &Vec::from_iter(members),
+                health.election_timeout,
+                Timestamp::now(),
+            )
+        }
     }
 
     fn assess(members: &[Member], election_timeout: Duration, now: Timestamp) -> Self {
@@ -116,6 +120,7 @@ impl Redundancy {
             _ if self.healthy_voters <= self.voters / 2 => {
                 "there is no healthy majority".to_owned()
             }
+            _ if self.lacks_leader => "there is no leader".to_owned(),
             (_, 0) => "no master may fail now".to_owned(),
             (_, 1) => "one master may fail".to_owned(),
             (_, many) => format!("{many} masters may fail"),
@@ -196,7 +201,7 @@ fn note_of(who: &str, repair: &Repair, now: Timestamp) -> Option<String> {
     let finished = Timestamp::from_second(repair.finished_unix_seconds?.cast_signed()).ok()?;
     let note = format!(
         "{who} repaired itself at {finished}, because {}",
-        repair.cause
+        repair.cause.trim_end_matches('.')
     );
     match &repair.old_data {
         Some(path) => Some(format!(

@@ -106,6 +106,11 @@ fn unpack(source: &Path, store: &Path) -> Result<()> {
         raft_store::force_new_cluster(store)?,
         "{name} is the datastore of a single master: put it at DATA_DIR/server/store, and run `xebec cluster reset`"
     );
+    // The witness's past repairs are not this master's.
+    let repairs = store.join("lost+found");
+    if repairs.exists() {
+        std::fs::remove_dir_all(repairs)?;
+    }
     Ok(())
 }
 

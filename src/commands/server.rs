@@ -153,7 +153,10 @@ async fn serve(
     let store = opened.store.clone();
     let lifetime = Lifetime::begin(args, identified, &opened);
     let begun = tokio::select! {
-        begun = start(args, identified, server, opened, &lifetime) => begun.map_err(Err),
+        begun = start(args, identified, server, opened, &lifetime) => match begun {
+            Ok(running) => Ok(running),
+            Err(error) => Err(Err(masters::failed_start(&store, error).await)),
+        },
         why = masters::ended(&store, server, &identified.fenced) => Err(Err(why)),
         () = &mut moved => Err(Ok(End::NewAddress)),
         () = signals.received() => Err(Ok(End::Signal)),

@@ -62,3 +62,12 @@ fn an_old_repair_is_shown_while_its_data_is_kept() {
     assert_eq!(found.failure_tolerance(), 1);
     assert!(matches!(&found.notes[..], [note] if note.contains("is in /old")));
 }
+
+#[test]
+fn healthy_voters_without_a_leader_are_no_redundancy() {
+    let view = Redundancy {
+        lacks_leader: true,
+        ..assess(3, |_| {})
+    };
+    assert!(view.summary().starts_with("there is no leader"));
+}
