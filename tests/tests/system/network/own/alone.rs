@@ -154,6 +154,7 @@ fn the_policies_and_then_the_load_balancer() -> Result<()> {
 fn a_chained_plugin_and_a_server_on_port_53_work_as_on_k3s() -> Result<()> {
     let cluster = Cluster::start(&[])?;
     let (host, kubectl) = (&cluster.node.host, &cluster.kubectl);
+    kubectl.run("label nodes --all xebec.io/load-balancer-all-addresses=true")?;
     cluster.serves("127.0.0.1")?;
     let file = cluster
         .node
