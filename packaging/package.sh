@@ -20,6 +20,8 @@ fail() { echo "error: $*" >&2; exit 1; }
 compile() {
     local home=${CARGO_HOME:-$HOME/.cargo}
     local flags=("--remap-path-prefix=$home=/cargo" "--remap-path-prefix=$CARGO_TARGET_DIR=/target" "$@")
+    # Otherwise the crate getrandom looks for the system call by dlsym, which finds nothing in a static binary, and needs /dev/random.
+    flags+=('--cfg=getrandom_backend="linux_getrandom"')
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
         TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
         cargo rustc --release --locked --bin xebec --target "$triple" -- -Ctarget-feature=+crt-static
