@@ -178,7 +178,7 @@ pub fn encrypted(server: &Path, bundle: &Bundle) -> Result<Bytes> {
     Ok(encryption::encrypt(&token.bootstrap.secret, &bundle.to_json())?.into())
 }
 
-async fn read(store: &Store) -> Result<Option<KeyValue>> {
+pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
     let request = RangeRequest {
         range: KeyRange::single(Bytes::from_static(KEY)),
 

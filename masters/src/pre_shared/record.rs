@@ -12,14 +12,14 @@ use super::handshake::Scope;
 use super::{PreSharedToken, WEAKNESS_FIX};
 use crate::encryption::{decrypt_text, encrypt_text};
 use crate::join_token::{JoinToken, Token};
-use crate::{Options, json_key, server_token};
+use crate::{Options, json_key, server_token, stored_keys};
 
 pub const KEY: Bytes = Bytes::from_static(b"/xebec/pre-shared-tokens");
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Record {
-    /// Each is encrypted with the server token. None was disabled, and a leftover flag must not bring it back.
+    /// Each is encrypted with the server token. None was disabled.
     tokens: BTreeMap<Scope, Option<String>>,
     /// Encrypted with the token of [`Scope::Server`].
     server_token: Option<String>,
@@ -52,24 +52,27 @@ impl Record {
     }
 }
 
-/// Stores the tokens of this master's flags if the cluster never had any, and warns about those that have no effect.
+/// Stores the tokens of this master's flags at the first start of a new or imported cluster, and warns about those that have no effect.
+///
+/// A later start adopts nothing: the flag may be one that an older version ignored, or a token that was revoked.
 pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Result<()> {
-    for (scope, flag, token) in options.pre_shared_tokens()? {
+    // The first start stores the cluster's keys after this, so an interrupted one counts as the first again.
+    let tokens = options.pre_shared_tokens()?;
+    let is_new = !tokens.is_empty() && stored_keys::read(store).await?.is_none();
+    for (scope, flag, token) in tokens {
         let own = server_token::read_or_create(server)?;
         let (revision, mut record) = Record::read(store).await?;
-        if !record.tokens.contains_key(&scope) {
+        if is_new {
             record.set(scope, Some(&token), &own)?;
-            // Masters that start together have the same flags, and only one of them wins.
-            json_key::put(store, KEY, revision, &record).await?;
-            record = Record::read(store).await?.1;
+            let is_stored = json_key::put(store, KEY, revision, &record).await?;
             ensure!(
-                record.tokens.contains_key(&scope),
-                "{flag}: another master changed the tokens at the same time; start again"
+                is_stored,
+                "{flag}: the tokens were changed at the same time; start again"
             );
         }
         if record.token(scope, &own).as_ref() != Some(&token) {
             tracing::warn!(
-                "{flag} has no effect: the cluster's pre-shared token is another one, or disabled; `xebec token rotate` changes it"
+                "{flag} has no effect, and restores no snapshot: the cluster has another pre-shared token, or none; `xebec token rotate` sets it"
             );
         } else if let Some(weakness) = token.weakness() {
             tracing::warn!(fix = WEAKNESS_FIX, "{flag}: {weakness}");
