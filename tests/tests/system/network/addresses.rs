@@ -266,7 +266,9 @@ fn without_a_pool_a_service_gets_the_nodes_addresses() -> Result<()> {
             "is used by pod default/mail",
         )
     })?;
-    ensure!(served_by(address).is_ok() && connect(address, 8025).is_err());
+    // The patch has renamed port 80, which has no endpoints until the EndpointSlice follows.
+    eventually("the old port responds", WAIT_TIMEOUT, || served_by(address))?;
+    ensure!(connect(address, 8025).is_err());
     kubectl.run("delete service web")?;
     eventually("the port goes to the next", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get service second")?, &address.to_string())
