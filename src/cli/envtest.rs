@@ -90,7 +90,13 @@ pub struct ApiServerArgs {
     #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub allow_privileged: Option<bool>,
     /// Controllers to run, by kube-controller-manager's names [default: none, or those of `xebec envtest --garbage-collection`].
-    #[arg(long, value_name = "NAMES", allow_hyphen_values = true)]
+    #[arg(
+        long,
+        value_name = "NAMES",
+        default_value = "",
+        hide_default_value = true,
+        allow_hyphen_values = true
+    )]
     pub controllers: ControllerList,
     #[command(flatten)]
     pub security: SecurityArgs,

@@ -20,27 +20,31 @@ pub(crate) struct TempDir {
 }
 
 impl TempDir {
-    /// Creates one below `$TMPDIR`, or else below `default_parent`.
+    /// Creates one below `$TMPDIR` if this user can write there, or else below `default_parent`.
     pub fn create(default_parent: &str) -> Result<Self> {
-        let parent = std::env::var_os("TMPDIR").filter(|path| !path.is_empty());
-        let parent = PathBuf::from(parent.unwrap_or_else(|| default_parent.into()));
-        let create = || {
-            remove_abandoned(&parent);
-            let path = parent
-                .canonicalize()?
-                .join(format!("{PREFIX}{:08x}", rand::random::<u32>()));
-            DirBuilder::new().mode(0o700).create(&path)?;
-            let lock = File::open(&path)?;
-            lock.lock()?;
-            let directory = Self { path, _lock: lock };
-            File::create(directory.path.join(MARKER)).map(|_| directory)
-        };
-        create().with_context(|| {
-            format!(
-                "cannot create a directory in {}; TMPDIR chooses another place",
-                parent.display()
-            )
+        if let Some(parent) = std::env::var_os("TMPDIR").filter(|path| !path.is_empty()) {
+            match Self::create_in(Path::new(&parent)) {
+                Ok(directory) => return Ok(directory),
+                Err(error) => {
+                    eprintln!("note: using {default_parent}, since TMPDIR cannot be used: {error}")
+                }
+            }
+        }
+        Self::create_in(Path::new(default_parent)).with_context(|| {
+            format!("cannot create a directory in {default_parent}; TMPDIR chooses another place")
         })
+    }
+
+    fn create_in(parent: &Path) -> std::io::Result<Self> {
+        remove_abandoned(parent);
+        let path = parent
+            .canonicalize()?
+            .join(format!("{PREFIX}{:08x}", rand::random::<u32>()));
+        DirBuilder::new().mode(0o700).create(&path)?;
+        let lock = File::open(&path)?;
+        lock.lock()?;
+        let directory = Self { path, _lock: lock };
+        File::create(directory.path.join(MARKER)).map(|_| directory)
     }
 }
 
