@@ -38,6 +38,7 @@ pub use node_core::shutdown::Shutdown;
 pub use node_core::sysctls::UnsafeSysctls;
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
 pub use node_runtime::containerd::client_environment;
+pub use node_runtime::images::has_imported_archives;
 pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;

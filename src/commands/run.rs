@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use api_server::{InflightLimits, SecurityOptions};
@@ -13,7 +13,7 @@ use test_cluster::{Cluster, Options, RealNode, State, real_node};
 use super::token;
 use crate::cli::run::{RunArgs, TestNodeArgs};
 use crate::cli::{ClusterArgs, LogArgs, LogFormat, TokenRole};
-use crate::{allocator, logging, machine};
+use crate::{allocator, health_socket, logging, machine};
 
 /// So many nodes fit into the default range of pod addresses.
 const NODES_IN_DEFAULT_RANGE: u16 = 256;
@@ -98,9 +98,11 @@ async fn start(
     )
     .await?
     .to_string();
+    *awaited = "the node has not imported its images".into();
+    node.join(&token).await?;
     let names = [real_node::NAME.to_owned()];
     tokio::select! {
-        error = node.join(&token) => Err(error),
+        error = node.ended() => Err(error),
         ready = cluster.finish_start(&names, awaited) => ready.map(|()| cluster.kubeconfig()),
     }
 }
@@ -175,7 +177,14 @@ pub fn test_node(args: &TestNodeArgs) -> Result<()> {
         notices: Vec::new(),
     })?;
     match &args.init {
-        Some(directory) => real_node::init(directory, &args.agent_flags),
+        Some(directory) => real_node::init(directory, &args.agent_flags, node_problems),
         None => real_node::supervise(&args.image_archive, &args.agent_flags),
     }
+}
+
+async fn node_problems(data_dir: &Path) -> Vec<health::Problem> {
+    health_socket::ask(data_dir)
+        .await
+        .and_then(|report| report.node)
+        .unwrap_or_default()
 }

@@ -21,7 +21,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
 use nix::sched::{CloneFlags, unshare};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
 
 use crate::command::remove_variables;
@@ -69,7 +69,7 @@ impl RealNode {
         // In a group of its own, Ctrl-C does not reach it.
         command
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .process_group(0);
         let (mut supervisor, listener) =
             network::spawn_in_namespace(&mut command, api_port, slirp.is_none())?;
@@ -88,12 +88,24 @@ impl RealNode {
         ))
     }
 
-    /// Starts the agent with this join token. Returns only if the node ends.
-    pub async fn join(&mut self, token: &str) -> Error {
-        // It fails only if the node has ended.
-        let _ = self.input.write_all(format!("{token}\n").as_bytes()).await;
+    /// Starts the agent with this join token, and waits until it has imported the images.
+    pub async fn join(&mut self, token: &str) -> Result<()> {
+        let mut output = self
+            .supervisor
+            .stdout
+            .take()
+            .context("the node has joined already")?;
+        let sent = self.input.write_all(format!("{token}\n").as_bytes()).await;
+        match sent.and(output.read_u8().await) {
+            Ok(_) => Ok(()),
+            Err(_) => Err(self.ended().await),
+        }
+    }
+
+    /// Completes if the node ends by itself. It has then printed why.
+    pub async fn ended(&mut self) -> Error {
         let _ = self.supervisor.wait().await;
-        anyhow!("the node has ended; `xebec check` shows what this machine lacks")
+        anyhow!("the node has not started")
     }
 
     /// Kills the node's processes, and waits until all that it had is removed.

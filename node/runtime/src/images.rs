@@ -25,6 +25,20 @@ pub use watcher::watch;
 
 use crate::containerd::ContainerdError;
 
+const ARCHIVES: &str = "images";
+/// Beside containerd's content, so that wiping the one also wipes the memory of the other.
+const RECORD: &str = "containerd/root/xebec-imported.json";
+
+/// Whether the agent with this directory has imported every file in its folder of archives.
+pub fn has_imported_archives(agent_dir: &Path) -> bool {
+    let record = record::Record::load(&agent_dir.join(RECORD));
+    let mut files = std::fs::read_dir(agent_dir.join(ARCHIVES))
+        .into_iter()
+        .flatten()
+        .flatten();
+    files.all(|file| record.contains(&file.file_name().to_string_lossy()))
+}
+
 /// Where images come from and go to.
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {
@@ -37,12 +51,11 @@ pub struct ImagesConfig {
 
 impl ImagesConfig {
     fn archives(&self) -> PathBuf {
-        self.agent_dir.join("images")
+        self.agent_dir.join(ARCHIVES)
     }
 
     fn record(&self) -> PathBuf {
-        // Beside containerd's content, so that wiping the one also wipes the memory of the other.
-        self.agent_dir.join("containerd/root/xebec-imported.json")
+        self.agent_dir.join(RECORD)
     }
 
     fn synced_layers(&self) -> PathBuf {

@@ -1,11 +1,13 @@
 //! PID 1 of the node's namespaces.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use health::Problem;
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
@@ -14,8 +16,15 @@ use nix::unistd::{Pid, sethostname};
 
 use super::{ADDRESS, DATA, NAME, cgroups, mounts};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Reads a join token from standard input, and runs the agent until it ends or the input does. This process must have one thread.
-pub fn init(directory: &Path, agent_flags: &[OsString]) -> Result<()> {
+/// It prints a line when the images are imported. `problems` asks the agent with a data directory for its failed checks.
+pub fn init(
+    directory: &Path,
+    agent_flags: &[OsString],
+    problems: impl AsyncFn(&Path) -> Vec<Problem>,
+) -> Result<()> {
     ensure!(
         std::process::id() == 1,
         "only `xebec run --node` runs this command"
@@ -43,6 +52,7 @@ pub fn init(directory: &Path, agent_flags: &[OsString]) -> Result<()> {
     let agent = agent
         .env("XEBEC_TOKEN", token.trim())
         .stdin(Stdio::null())
+        .stdout(Stdio::null())
         .spawn()
         .context("cannot start the agent")?;
     let agent = Pid::from_raw(agent.id().cast_signed());
@@ -50,14 +60,36 @@ pub fn init(directory: &Path, agent_flags: &[OsString]) -> Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         kill(agent, Signal::SIGKILL)
     });
-    reap(agent);
-    // The kernel frees everything else with the namespaces, but not the loop devices of volumes.
+    let reaper = std::thread::spawn(move || reap(agent));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime
-        .block_on(node::halt(&data_dir))
-        .context("cannot release the node's volumes")
+    let imported = runtime.block_on(async {
+        while !reaper.is_finished() {
+            if node::has_imported_archives(&data_dir.join("agent")) {
+                return Ok(writeln!(io::stdout())?);
+            }
+            if let Some(problem) = problems(&data_dir)
+                .await
+                .iter()
+                .find(|problem| problem.check == "image-archives")
+            {
+                bail!("--image-archive: {}", problem.cause);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    });
+    if imported.is_err() {
+        let _ = kill(agent, Signal::SIGKILL);
+    }
+    let _ = reaper.join();
+    // The kernel frees everything else with the namespaces, but not the loop devices of volumes.
+    imported.and(
+        runtime
+            .block_on(node::halt(&data_dir))
+            .context("cannot release the node's volumes"),
+    )
 }
 
 fn isolate(directory: &Path) -> Result<()> {

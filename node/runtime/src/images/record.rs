@@ -76,6 +76,10 @@ impl Record {
         })
     }
 
+    pub(super) fn contains(&self, archive: &str) -> bool {
+        self.archives.contains_key(archive)
+    }
+
     pub(super) fn insert(&mut self, archive: &str, stamp: Stamp, images: Vec<String>) {
         self.archives
             .insert(archive.to_owned(), Entry { stamp, images });

@@ -22,7 +22,7 @@ const WEB: &str = "---
 /// What does not change while a node runs.
 const UNTOUCHED: &str = "ls /sys/class/net /var/lib /var/log; ip route; nft list ruleset; cat /proc/mounts /proc/sys/net/ipv4/ip_forward";
 /// What is as before once it has ended.
-const RESTORED: &str = "find /sys/fs/cgroup -type d | sort; losetup --list | grep xebec-run-; true";
+const RESTORED: &str = "find /sys/fs/cgroup -type d | sort; losetup --list | grep $TMPDIR/; true";
 
 fn sh(script: &str) -> Result<String> {
     run(Command::new("sh").args(["-c", script]), "")?.ok()
@@ -92,4 +92,20 @@ fn a_real_node_runs_pods_and_leaves_the_machine_as_it_was() -> Result<()> {
     })?;
     assert_eq!(sh(RESTORED)?, restored);
     Ok(())
+}
+
+#[test]
+fn a_damaged_image_archive_fails_the_start() -> Result<()> {
+    let home = Home::new()?;
+    std::fs::write(home.path("image.tar"), "damaged")?;
+    let output = run(
+        &mut home.privileged(
+            "xebec",
+            "run --node --offline --start-timeout 4m --image-archive image.tar true",
+        ),
+        "",
+    )?;
+    ensure!(!output.success, "the command has run");
+    contains(&output.stderr, "cannot import 0-image.tar")?;
+    home.is_clean()
 }
