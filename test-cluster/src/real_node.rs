@@ -36,6 +36,11 @@ pub const NAME: &str = "xebec";
 pub const COMMAND: &str = "test-node";
 /// The agent's data directory, in the node's temporary directory.
 const DATA: &str = "data";
+/// The defaults are shares of the disk, which a developer's machine seldom has free.
+const DISK_FLAGS: [&str; 2] = [
+    "--eviction-hard=memory.available<100Mi,nodefs.available<256Mi,imagefs.available<256Mi",
+    "--image-gc-high-threshold=100",
+];
 
 pub struct RealNode {
     supervisor: Child,
@@ -64,6 +69,7 @@ impl RealNode {
         }
         command
             .args(["--", "--server", &format!("https://{ADDRESS}:{api_port}")])
+            .args(DISK_FLAGS)
             .args(agent_flags);
         remove_variables(&mut command, &["K3S_", "NOTIFY_SOCKET"]);
         // In a group of its own, Ctrl-C does not reach it.

@@ -20,6 +20,7 @@ use crate::temp_dir::TempDir;
 /// How the file begins, in every format.
 const MAGIC: &[u8] = b"{\"xebecState\":";
 const FORMAT: u32 = 1;
+const LOCAL_DRIVER: &str = "local.xebec.io";
 /// The prefixes of the keys of admission webhooks.
 pub(crate) const WEBHOOKS: [&str; 2] = [
     "/registry/mutatingwebhookconfigurations/",
@@ -100,9 +101,8 @@ impl State {
 
     /// Whether it has the driver of the StorageClass `local`.
     pub fn has_local_storage(&self) -> bool {
-        self.objects
-            .iter()
-            .any(|entry| entry.key == "/registry/csidrivers/local.xebec.io")
+        let key = format!("/registry/csidrivers/{LOCAL_DRIVER}");
+        self.objects.iter().any(|entry| entry.key == key)
     }
 
     fn of_snapshot(file: &Path, token: Option<&str>) -> Result<Self> {

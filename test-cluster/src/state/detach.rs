@@ -1,5 +1,6 @@
 //! Removes from a state's objects what ties them to the machines and servers of the cluster that they come from. Pure.
 
+use api_client::storage::{BIND_COMPLETED, PROVISIONED_BY};
 use api_machinery::ObjectExt;
 use api_server::Entry;
 use serde_json::{Value, json};
@@ -73,6 +74,7 @@ pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
 
 /// The real node is a new machine, on which no container runs yet.
 fn for_real_node(objects: &mut Vec<Entry>) {
+    unbind_local_volumes(objects);
     for prefix in [
         NODES,
         "/registry/csinodes/",
@@ -86,6 +88,25 @@ fn for_real_node(objects: &mut Vec<Entry>) {
         }
         pod["status"] = json!({"phase": "Pending", "qosClass": pod.text(&["status", "qosClass"])});
         pod["spec"]["nodeName"] == real_node::NAME
+    });
+}
+
+/// Their data went with the former node. Their claims get new, empty volumes.
+fn unbind_local_volumes(objects: &mut Vec<Entry>) {
+    let mut lost = Vec::new();
+    edit(objects, "/registry/persistentvolumes/", |volume| {
+        let is_lost =
+            volume.text(&["metadata", "annotations", PROVISIONED_BY]) == super::LOCAL_DRIVER;
+        lost.extend(is_lost.then(|| json!(volume.name())));
+        !is_lost
+    });
+    edit(objects, "/registry/persistentvolumeclaims/", |claim| {
+        if lost.contains(&claim["spec"]["volumeName"]) {
+            remove(claim, "/spec", "volumeName");
+            remove(claim, "/metadata/annotations", BIND_COMPLETED);
+            claim["status"] = json!({"phase": "Pending"});
+        }
+        true
     });
 }
 
