@@ -435,6 +435,8 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/node-key-signature", WithObject),
     ("xebec.io/self-fence", By("node/core/src/self_fence.rs")),
     ("xebec.io/servicelb", NoMark),
+    ("xebec.io/simulated", User),
+    ("xebec.io/simulated-phase", User),
     (
         "xebec.io/Announced",
         By("control-plane/controllers/src/load_balancer/status.rs"),
@@ -464,7 +466,7 @@ const MARKS: &[(&str, End)] = &[
 fn product() -> Vec<(String, String)> {
     let root = repository();
     let mut files = Vec::new();
-    let mut folders = ["control-plane", "node", "src"]
+    let mut folders = ["control-plane", "node", "src", "test-cluster"]
         .map(|f| root.join(f))
         .to_vec();
     while let Some(folder) = folders.pop() {

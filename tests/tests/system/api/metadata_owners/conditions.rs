@@ -192,4 +192,9 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         &["FileSystemResizePending", "NodeResizeError", "Resizing"],
         "the agent, when the file system has grown",
     ),
+    (
+        "test-cluster/src/simulation.rs",
+        &[],
+        "sets what its callers name, at each change of a simulated Node or pod",
+    ),
 ];
