@@ -9,7 +9,7 @@ routes=([1]="route add 10.244.1.0/24 via $SUBNET.2" [2]="route add 10.244.0.0/24
 push_images() {
     local name
     with_libraries images/kube-proxy /usr/sbin/xtables-nft-multi
-    cp -a --parents /usr/lib/*/xtables images/kube-proxy
+    cp -r --parents /usr/lib/*/xtables images/kube-proxy
     cp --parents /lib/*-linux-gnu/libm.so.6 images/kube-proxy
     for name in ip{,6}tables{,-save,-restore}; do ln -s xtables-nft-multi "images/kube-proxy/usr/local/bin/$name"; done
     for name in kube-{apiserver,controller-manager,scheduler,proxy}; do

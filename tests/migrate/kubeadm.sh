@@ -30,6 +30,8 @@ step "creating the old cluster"
 create_cluster
 static_pod >m1/etc/kubernetes/manifests/kube-vip.yaml
 kubectl apply -f "$here/workloads.yaml"
+for machine in m1 m2; do eventually test -S $machine/var/lib/kubelet/plugins/disks/csi.sock; done
+PYTHONPATH=$TOOLS/python/etcd3 python3 -B "$here/registrar.py" m{1,2}/var/lib/kubelet/plugins_registry/old.sock &
 eventually kubectl exec web-0 -- sh -c 'echo precious >/data/file'
 eventually is_served
 before=$(identities)

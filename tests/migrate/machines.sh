@@ -87,7 +87,8 @@ reboot_machine() {
 
 with_libraries() { # with_libraries DIRECTORY PROGRAM...: copies the programs to usr/local/bin there
     install -D -t "$1/usr/local/bin" "${@:2}"
-    { ldd "${@:2}" 2>/dev/null || true; } | sed -n 's|^\t[^/]*\(/[^ ]*\) .*|\1|p' | sort -u | xargs -r cp --parents -t "$1"
+    # Go's programs need the loader without naming it; the shell names it.
+    { ldd /bin/sh "${@:2}" 2>/dev/null || true; } | sed -n 's|^\t[^/]*\(/[^ ]*\) .*|\1|p' | sort -u | xargs -r cp --parents -t "$1"
 }
 
 push_blob() { # push_blob NAME FILE: prints the fields of its descriptor
