@@ -1,8 +1,9 @@
 //! Asks the cluster DNS as a pod would, to see whether it responds.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use futures::future::select_ok;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::time::timeout;
@@ -23,25 +24,41 @@ pub(super) enum ProbeError {
     Silent(SocketAddr),
 }
 
-/// A socket from the loopback address to the server. Fails while that address is not this node's, so nothing leaves the node.
+/// A socket from the server's own address to the server. Fails while that address is not this node's, so nothing leaves the node.
 pub(super) fn connect(server: SocketAddr) -> std::io::Result<UdpSocket> {
-    UdpSocket::bind((server.ip(), 0))?;
-    let socket = UdpSocket::bind((crate::IpFamily::of(server.ip()).loopback(), 0))?;
+    connect_from(server.ip(), server)
+}
+
+fn connect_from(source: IpAddr, server: SocketAddr) -> std::io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((source, 0))?;
     socket.connect(server)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-/// Any response counts.
+async fn ask(socket: &tokio::net::UdpSocket, query: &[u8]) -> std::io::Result<usize> {
+    let _ = socket.send(query).await;
+    socket.recv(&mut [0; 512]).await
+}
+
+/// Any response counts. It asks from two addresses: kube-proxy's mode iptables drops responses to untracked queries from loopback,
+/// and its mode nftables drops the tracked ones from the server's own address.
 pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeError> {
-    let socket = connect(address).and_then(tokio::net::UdpSocket::from_std);
-    let socket = socket.map_err(|source| ProbeError::NoAddress { address, source })?;
+    let open = |source: IpAddr| {
+        let socket = connect_from(source, address).and_then(tokio::net::UdpSocket::from_std);
+        socket.map_err(|source| ProbeError::NoAddress { address, source })
+    };
+    let own = open(address.ip())?;
+    let loopback = open(crate::IpFamily::of(address.ip()).loopback())?;
     let mut query = Message::query();
     query.add_query(Query::query(zone.clone(), RecordType::SOA));
     let query = query.to_vec().unwrap_or_default();
     for _ in 0..ATTEMPTS {
-        let _ = socket.send(&query).await;
-        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, socket.recv(&mut [0; 512])).await {
+        let either = select_ok([
+            Box::pin(ask(&own, &query)),
+            Box::pin(ask(&loopback, &query)),
+        ]);
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, either).await {
             return Ok(());
         }
     }
