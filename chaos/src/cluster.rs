@@ -38,6 +38,8 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// A busy machine may take this long for a first start.
 const START_LIMIT: Duration = Duration::from_secs(60);
+/// What a distant member gets on top of a limit, to join, receive the log and start.
+const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that ends by itself is started again after this.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -215,7 +217,7 @@ impl Cluster {
 
     /// Waits until the member answers what needs the others.
     pub async fn await_response(&mut self, number: usize, limit: Duration) -> Result<()> {
-        let deadline = Instant::now() + limit;
+        let deadline = Instant::now() + limit + self.setting.round_trip * START_ROUND_TRIPS;
         loop {
             if !self.members[number].runs()? {
                 // As a service manager would. That it was needed is told.
