@@ -8,6 +8,7 @@ use api_client::{Client, DeleteOptions, Patch, RawEvent};
 use api_machinery::{PartialObject, Status};
 use cluster_settings::ClusterSettings;
 use futures::StreamExt;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -36,7 +37,7 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
         let is_it = PartialObject::from_json(&json).is_ok_and(|service| {
             (&*service.metadata.namespace, &*service.metadata.name) == (NAMESPACE, NAME)
         });
-        if is_it && config.settings().dns && !config.settings().service_proxy {
+        if is_it && config.settings().dns {
             while let Err(status) = ensure(client, &config.settings()).await {
                 tracing::warn!(%status, "failed to label the Service kube-system/kube-dns; retrying");
                 tokio::time::sleep(RETRY).await;
@@ -64,7 +65,10 @@ pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), S
     let is_own = held.metadata.labels == own.metadata.labels && ports(&held) == ports(&own);
     let selector = held.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let has_selector = selector.is_some_and(|map| !map.is_empty());
-    let label = (settings.dns && !settings.service_proxy && !has_selector).then_some(OWN_PROXY);
+    // While kube-proxy is being retired, both proxies run.
+    let kube_proxy = client.list_one::<DaemonSet>(Some(NAMESPACE), "kube-proxy");
+    let has_other_proxy = !settings.service_proxy || kube_proxy.await?.is_some();
+    let label = (settings.dns && has_other_proxy && !has_selector).then_some(OWN_PROXY);
     own.metadata
         .labels
         .get_or_insert_default()
