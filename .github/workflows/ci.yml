@@ -74,6 +74,7 @@ jobs:
           - upgrade
           - import
           - migrate
+          - migrate
           - clients
           - tenants
           - load
