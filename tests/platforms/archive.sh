@@ -11,13 +11,14 @@ NO_DISK_EVICTION='--eviction-hard=memory.available<10Mi'
 boot() {
     mkdir -p "$root"/{dev,etc,mnt,opt,proc,run,sys,tmp,var/log}
     cp /etc/resolv.conf "$root/etc"
-    busybox tar -xzf "$XEBEC_PACKAGES"/xebec-node-*-"$(uname -m)".tgz -C "$root/opt"
+    echo "127.0.0.1 localhost" >"$root/etc/hosts"
+    tar -xzf "$XEBEC_PACKAGES"/xebec-node-*-"$(uname -m)".tgz -C "$root/opt"
     # shellcheck disable=SC2016
     unshare --mount sh -ec 'mount --bind "$0" "$0"; cd "$0"
         for folder in dev proc sys; do mount --rbind /$folder $folder; done
         mount -t tmpfs tmpfs run; pivot_root . mnt; hash -r; umount -l /mnt; : >/booted; exec sleep 86400' "$root" &
     machine=$!
-    trap '[ $? = 0 ] || tail -n 40 "$root"/var/log/xebec-*.log' EXIT
+    trap '[ $? = 0 ] || { tail -n 20 "$root"/var/log/xebec-*.log; print_warnings; }' EXIT
     eventually test -e "$root/booted"
 }
 inside() { nsenter --mount --target "$machine" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
@@ -54,7 +55,7 @@ with_openrc() {
     rm -f "$root"/etc/runlevels/*/* "$root"/etc/init.d/*
     printf '#!/sbin/openrc-run\nstart() { :; }\n' | install /dev/stdin "$root/etc/init.d/localmount"
     boot
-    inside sh -ec 'mount --bind -o ro /usr /usr; mkdir /run/openrc; : >/run/openrc/softlevel; openrc default'
+    inside sh -ec 'mount --bind /usr /usr; mount -o remount,bind,ro /usr /usr; mkdir /run/openrc; : >/run/openrc/softlevel; openrc default'
 
     step "A witness that is installed before its master waits for it"
     prints 'joins as soon as' inside /opt/xebec/bin/xebec install witness --join https://198.19.255.2:6443 --token "$token"

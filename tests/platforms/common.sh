@@ -24,6 +24,8 @@ prints() {
     grep -qE -- "$1" <<<"$output" || { echo "expected '$1' of '${*:2}', got: $output" >&2; return 1; }
 }
 
+print_warnings() { kubectl get events --field-selector type=Warning --output custom-columns=:.message | tail -n 10; }
+
 # A pod of the example reaches its Service by name.
 example_responds() { prints 'Hello from' kubectl exec deployment/hello -- wget -T 5 -qO- http://hello; }
 

@@ -12,7 +12,7 @@ load_image() {
     printf '%s\n' '[storage]' 'driver = "overlay"' "graphroot = '$TMPDIR/storage'" 'runroot = "/run/storage"' >"$CONTAINERS_STORAGE_CONF"
     podman load --quiet --input "$XEBEC_PACKAGES"/xebec-image-*-"$(uname -m)".tar
     image=$(podman images --format '{{.Repository}}:{{.Tag}}')
-    trap '[ $? = 0 ] || podman ps --all --quiet | xargs -rn 1 podman logs --names --tail 30' EXIT
+    trap '[ $? = 0 ] || { podman ps --all --quiet | xargs -rn 1 podman logs --names --tail 20; print_warnings; }' EXIT
 }
 
 use() { podman cp "$1:/etc/rancher/k3s/k3s.yaml" "$KUBECONFIG"; }
