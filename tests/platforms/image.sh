@@ -54,7 +54,8 @@ all_are_healthy() { [ "$(kubectl get nodes | grep -c ' Ready')" = 3 ] && for n i
 with_compose() {
     local leader
     step "Three masters start at once"
-    XEBEC_TOKEN=$(openssl rand -hex 16) podman-compose --project-name xebec --file "$XEBEC_PACKAGES/xebec-compose.yaml" up --detach >/dev/null
+    XEBEC_TOKEN=$(openssl rand -hex 16) PYTHONPATH=$TOOLS/podman-compose \
+        python3 -m podman_compose --in-pod false --project-name xebec --file "$XEBEC_PACKAGES/xebec-compose.yaml" up --detach >/dev/null
     eventually use xebec-1
     eventually all_are_healthy
     kubectl apply -f packaging/examples/hello.yaml

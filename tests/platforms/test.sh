@@ -5,12 +5,15 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 
-tools=(podman podman-compose iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps)
+tools=(podman python3-pip iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps)
 if ! dpkg --status "${tools[@]}" >/dev/null 2>&1; then
     echo "==> Installing ${tools[*]}"
     apt-get update -q >/dev/null
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${tools[@]}" >/dev/null
 fi
+
+# Debian 12's podman-compose cannot give containers fixed addresses.
+[ -d "$TOOLS/podman-compose" ] || python3 -m pip install --quiet --no-compile --target "$TOOLS/podman-compose" podman-compose==1.6.0
 
 # Debian 13 has a newer glibc than the one that releases are linked with.
 if [ ! -d "$TOOLS/openrc" ]; then
