@@ -104,7 +104,8 @@ fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
         "--etcd-snapshot-retention=0",
         "--etcd-s3-retention=2",
     ];
-    let mut cluster = Cluster::control_plane_and(&[&s3[..], &schedule].concat())?;
+    let flags = [&s3[..], &schedule].concat();
+    let mut cluster = Cluster::control_plane_and(&flags)?;
     let (kubectl, data) = (cluster.kubectl()?, cluster.data_dir().to_owned());
     kubectl.run("create secret generic kept --from-literal=k=v")?;
     let status = || xebec(kubectl.kubeconfig(), &["status"]);
@@ -136,7 +137,6 @@ fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
     let token = std::fs::read_to_string(data.join("server/token"))?;
     std::fs::remove_dir_all(data.join("server"))?;
     let before = names()?;
-    let flags = [&s3[..], &schedule].concat();
     run_copy(&s3, &flags, token.trim(), &storage.path().join("copy"))?;
     ensure!(names()? == before, "the copy has changed the bucket");
     contains(
@@ -147,12 +147,8 @@ fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
         &command("cluster restore latest", &s3, &data)?.stderr,
         "--token",
     )?;
-    command(
-        &format!("cluster restore latest --token {}", token.trim()),
-        &s3,
-        &data,
-    )?
-    .ok()?;
+    let restore = format!("cluster restore latest --token {}", token.trim());
+    command(&restore, &s3, &data)?.ok()?;
     stop(seaweed)?;
     cluster.spawn()?;
     cluster.wait_ready()?;

@@ -146,14 +146,8 @@ fn a_cluster_from_a_snapshot_contacts_nothing_of_the_original() -> Result<()> {
         "node/worker",
     )?;
     without_token.finish()?;
-    contains(
-        &run(
-            &mut home.privileged("xebec", "run --node --from state true"),
-            "",
-        )?
-        .stderr,
-        "leave out --node",
-    )?;
+    let mut with_node = home.privileged("xebec", "run --node --from state true");
+    contains(&run(&mut with_node, "")?.stderr, "leave out --node")?;
     ensure!(
         servers.accept().is_err(),
         "a server of the original was contacted"
