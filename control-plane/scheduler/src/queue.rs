@@ -52,7 +52,7 @@ impl Backoff {
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub pod: Arc<PodInfo>,
-    /// When it came first.
+    /// When it arrived, or last failed.
     since: Instant,
     /// How often it has been tried.
     pub tries: u32,
@@ -210,7 +210,8 @@ impl Queue {
     }
 
     /// No node took the pod; `events` may help.
-    pub fn unschedulable(&mut self, waiting: Waiting, events: ClusterEvents, now: Instant) {
+    pub fn unschedulable(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
+        waiting.since = now;
         let sub_queue = SubQueue::Asleep {
             events,
             backoff_until: now + self.backoff.after(waiting.tries),
@@ -232,7 +233,8 @@ impl Queue {
     }
 
     /// The try failed for a reason outside the pod: try again soon.
-    pub fn back_off(&mut self, waiting: Waiting, now: Instant) {
+    pub fn back_off(&mut self, mut waiting: Waiting, now: Instant) {
+        waiting.since = now;
         let until = now + self.backoff.after(waiting.tries);
         metrics::attempted(&waiting, "error");
         self.insert(waiting, SubQueue::Failed(until), "ScheduleAttemptFailure");
@@ -419,6 +421,17 @@ mod tests {
         assert_eq!(order, first, "one early pod every 10 ms");
         assert_eq!(queue.next_deadline(), Some(later(20)));
         assert_eq!(popped(&mut queue, later(1000)), Some("c".into()));
+    }
+
+    #[test]
+    fn a_retry_does_not_overtake_pods_that_arrived_before_its_failure() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        let later = |seconds| now + Duration::from_secs(seconds);
+        queue.add(pod("failing", 0), now);
+        queue.add(pod("other", 0), later(1));
+        let tried = queue.pop(later(2)).unwrap();
+        queue.back_off(tried, later(2));
+        assert_eq!(popped(&mut queue, later(10)), Some("other".into()));
     }
 
     #[test]

@@ -114,6 +114,12 @@ impl State {
                 if let Some(node) = &failure.nominated {
                     self.cluster.nominated.set(pod.clone(), node);
                 }
+                // A slow decision must not use up its own backoff.
+                let now = if took > SLOW_DECISION {
+                    now + took
+                } else {
+                    now
+                };
                 match failure.error.aborted {
                     Some(_) => self.queue.back_off(waiting, now),
                     None => self.queue.unschedulable(waiting, failure.error.events, now),
