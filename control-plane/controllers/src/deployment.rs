@@ -441,14 +441,16 @@ impl DeploymentController {
             self.postponed.remember(deployment, status);
             return Ok(());
         }
+        // Also before a write: one that changes only a fraction of a second stores nothing, and causes no watch event.
+        if let Some(wait) = status::until_deadline(deployment, &status, now) {
+            self.queue.add_after(key.clone(), wait);
+        }
         if is_news {
             let changed = Deployment {
                 status: Some(status),
                 ..deployment.clone()
             };
             self.context.client.replace(&changed, "status").await?;
-        } else if let Some(wait) = status::until_deadline(deployment, &status, now) {
-            self.queue.add_after(key.clone(), wait);
         }
         self.postponed.forget(&key);
         Ok(())

@@ -78,8 +78,8 @@ pub(super) fn until_deadline(
     now: Timestamp,
 ) -> Option<Duration> {
     let condition = find(Some(status), PROGRESSING)?;
-    // A rollout that was complete once has no deadline, even if a pod is no longer ready.
-    let has_ended = [COMPLETE, TIMED_OUT]
+    // A rollout that was complete once has no deadline, even if a pod is no longer ready. Nor has a paused one.
+    let has_ended = [COMPLETE, TIMED_OUT, PAUSED]
         .iter()
         .any(|end| has_reason(Some(condition), end));
     if has_ended || is_complete_as(deployment, status) {
