@@ -70,8 +70,13 @@ async fn a_log_that_is_deleted_while_it_is_open_is_written_back() {
     put(&store, "b", "afterwards").await;
     store.shutdown().await;
     drop(store);
-    // The log alone must hold both.
-    fs::remove_dir_all(dir.path().join("state")).unwrap();
+    // The log alone must hold both. RocksDB may still be closing, and add a file during the removal.
+    within(async {
+        while fs::remove_dir_all(dir.path().join("state")).is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
     let store = open(&config).await;
     assert!(get(&store, "a").await.is_some() && get(&store, "b").await.is_some());
     store.shutdown().await;
