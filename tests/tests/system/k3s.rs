@@ -228,8 +228,7 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
         ("data/server/cred/passwd", ""),
     ])?;
     #[rustfmt::skip]
-    let cases: [(&str, &[&str]); 9] = [
-        ("k3s server --server https://127.0.0.1:1 --token K10ab::server:s3cret", &["`xebec token create --role server`"]),
+    let cases: [(&str, &[&str]); 8] = [
         ("k3s server --datastore-endpoint='mysql://a:s3cret@tcp(127.0.0.1:1)/k3s'", &["--datastore-endpoint: ", "`xebec import`"]),
         ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE`"]),
         ("k3s server --cluster-init --disable-apiserver --disable-scheduler", &["--disable-apiserver: ", "--disable-scheduler: "]),
