@@ -132,17 +132,31 @@ fn seeds() {
         from.parse().expect("a seed")..to.parse().expect("a seed")
     });
     let scenario = variable("SIM_SCENARIO").unwrap_or_default();
-    let (mut passed, mut failed) = (0, Vec::new());
-    for seed in range.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
-        let (good, said) = child(seed, seconds(), &scenario, None);
-        print!("{said}");
-        if good {
-            passed += 1;
-        } else {
-            println!("{}", replay(seed, &scenario));
-            failed.push(seed);
+    // A long run has the machine to itself, and a seed uses one core.
+    let workers = end.map_or(1, |_| {
+        std::thread::available_parallelism().map_or(1, usize::from)
+    });
+    let results = parking_lot::Mutex::new((0, Vec::new()));
+    let work = |worker| {
+        let own = range.clone().skip(worker).step_by(workers);
+        for seed in own.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
+            let (good, said) = child(seed, seconds(), &scenario, None);
+            let (passed, failed) = &mut *results.lock();
+            print!("{said}");
+            if good {
+                *passed += 1;
+            } else {
+                println!("{}", replay(seed, &scenario));
+                failed.push(seed);
+            }
         }
-    }
+    };
+    std::thread::scope(|scope| {
+        for worker in 0..workers {
+            scope.spawn(move || work(worker));
+        }
+    });
+    let (passed, failed) = results.into_inner();
     println!("{passed} seeds passed, {} failed", failed.len());
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
