@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api_client::storage::local::{DRIVER, KEEP_DELETED};
 use api_client::storage::{IS_DEFAULT_CLASS, WAIT_FOR_FIRST_CONSUMER, is_default_class};
 use api_client::{Client, Kind, RawEvent};
 use api_machinery::{ObjectExt, Status, parse_stored};
@@ -15,7 +16,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const CLASS: &str = "local";
 const K3S_CLASS: &str = "local-path";
-const DRIVER: &str = "local.xebec.io";
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Does it, and tries again until it is done: a webhook that asks for all objects may have to start first.
@@ -81,10 +81,16 @@ async fn copy_class(client: &Client) -> Result<(), Status> {
     {
         return Ok(());
     }
+    let mut annotations = original.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|name, _| name == KEEP_DELETED);
+    let metadata = ObjectMeta {
+        annotations: Some(annotations).filter(|all| !all.is_empty()),
+        ..named(K3S_CLASS)
+    };
     create(
         client,
         &StorageClass {
-            metadata: named(K3S_CLASS),
+            metadata,
             ..original
         },
     )

@@ -141,6 +141,8 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
     for folder in [logs::LINKS, logs::LOG_ROOT, BY_CONTAINER[1], "/var/lib/cni"] {
         let _ = std::fs::remove_dir(folder);
     }
+    // Volumes on other disks stay, but no agent will be there to let the deleted ones expire.
+    node_volumes::remove_kept_volumes(&agent)?;
     remove_tree(&agent)?;
     remove_tree(&data_dir.join("agent"))
 }

@@ -5,6 +5,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/component-helpers/storage/volume`.
 
+pub mod local;
 mod names;
 mod pods;
 mod suitable;
@@ -53,6 +54,11 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
 pub fn volume_phase(volume: &PersistentVolume) -> &str {
     let status = volume.status.as_ref();
     status.and_then(|s| s.phase.as_deref()).unwrap_or_default()
+}
+
+/// Whether the volume was released and deleted. It is not bound again, even if its claim returns with the same UID.
+pub fn is_leaving(volume: &PersistentVolume) -> bool {
+    volume.metadata.deletion_timestamp.is_some() && volume_phase(volume) == "Released"
 }
 
 /// What becomes of a volume whose claim is gone.

@@ -15,5 +15,4 @@ pub(crate) mod local;
 pub(crate) mod protection;
 mod provision;
 
-/// The driver that every node has built in.
-pub(crate) const LOCAL_DRIVER: &str = "local.xebec.io";
+pub(crate) use api_client::storage::local::DRIVER as LOCAL_DRIVER;

@@ -29,7 +29,7 @@ use node_core::pod_set::PodSet;
 use node_core::tasks::Tasks;
 use node_runtime::cri::Cri;
 use node_runtime::gc::Collector;
-use node_volumes::Volumes;
+use node_volumes::{LocalVolumes, Volumes};
 use tokio::sync::watch;
 
 use crate::cgroups::Cgroups;
@@ -40,6 +40,7 @@ pub struct Dependencies {
     pub cri: Cri,
     pub recorder: Recorder,
     pub volumes: Arc<Volumes>,
+    pub local_volumes: LocalVolumes,
     pub cgroups: Cgroups,
 }
 

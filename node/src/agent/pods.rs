@@ -97,8 +97,15 @@ fn start_resources(agent: &Agent, parts: &Parts, pods: Arc<dyn PodSet>) {
         cri: agent.runtime.cri.clone(),
         recorder: agent.recorder.clone(),
         volumes: parts.volumes.clone(),
+        local_volumes: parts.local_volumes.clone(),
         cgroups: parts.cgroups.clone(),
     });
+    let local_volumes = parts.local_volumes.clone();
+    tasks.keep_running(
+        "kept-volumes",
+        local_volumes,
+        node_volumes::LocalVolumes::expire,
+    );
     eviction::start(tasks, deps, pods, collector, agent.conditions.clone());
     let deps = Arc::new(enforce::Dependencies {
         config: agent.config.clone(),

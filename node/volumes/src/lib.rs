@@ -66,8 +66,8 @@ pub use error::{OperationError, VolumeError};
 pub use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
 pub use kubelet_dir::leave as unlink_kubelet_dir;
 pub use local::{
-    Dependencies as CapacityDependencies, LocalVolumes, NAME as LOCAL, ProvisionedVolume,
-    VolumeRequest, outside_volumes, publish_capacity,
+    Dependencies as CapacityDependencies, KeepRequest, LocalVolumes, NAME as LOCAL,
+    ProvisionedVolume, VolumeRequest, outside_volumes, publish_capacity, remove_kept_volumes,
 };
 pub use propagation::share;
 pub use release::release;

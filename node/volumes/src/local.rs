@@ -6,17 +6,19 @@
 //! (`local/driver.rs`). All of it may be asked for twice, and after a crash.
 
 mod capacity;
+mod deleted;
 mod driver;
 pub(super) mod filesystem;
 mod folder;
 mod image;
+mod kept;
 pub(super) mod loop_device;
 mod quota;
 mod report;
+mod retention;
 mod roots;
 
 use std::collections::HashMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -35,10 +37,12 @@ use super::usage::fs_usage;
 use capacity::{Reserved, rounded};
 use filesystem::Kind;
 use folder::{Description, Folders};
+use kept::{Kept, device_of};
 use quota::{FIRST_PROJECT, Quotas};
 
+pub use deleted::KeepRequest;
 pub use report::{Dependencies, publish_capacity};
-pub use roots::outside_volumes;
+pub use roots::{outside_volumes, remove_kept_volumes};
 
 /// The driver's name, in StorageClasses as the provisioner.
 pub const NAME: &str = "local.xebec.io";
@@ -100,7 +104,8 @@ struct Node {
     /// Held while somebody works on a volume.
     busy: Mutex<HashMap<String, Arc<Mutex<()>>>>,
     /// The capacity has changed.
-    changed: Notify,
+    changed: Arc<Notify>,
+    kept: Arc<Kept>,
 }
 
 impl LocalVolumes {
@@ -126,7 +131,10 @@ impl LocalVolumes {
         keep: &Reserved,
     ) -> Result<LocalVolumes> {
         let roots = roots::open(agent_dir, configured)?;
-        let open = |root: &PathBuf| Node::open(name, root, agent_dir, keep.clone()).map(Arc::new);
+        let kept = Arc::new(Kept::new(&roots));
+        let open = |root: &PathBuf| {
+            Node::open(name, root, agent_dir, keep.clone(), kept.clone()).map(Arc::new)
+        };
         let mut nodes = roots.iter().map(open).collect::<Result<Vec<_>>>()?;
         // Two directories of one filesystem share its project ids.
         let next = |node: &Arc<Node>| node.next_project.load(Ordering::Relaxed);
@@ -163,6 +171,12 @@ impl LocalVolumes {
         self.work(handle, move |node| node.delete(&own)).await
     }
 
+    /// In the order of `roots::open`.
+    fn nodes(&self) -> impl Iterator<Item = &Node> {
+        let all = [&self.current].into_iter().chain(&*self.earlier);
+        all.map(Arc::as_ref)
+    }
+
     /// Works on one volume, away from the threads that must not wait; one after the other.
     async fn work<T: Send + 'static>(
         &self,
@@ -171,9 +185,7 @@ impl LocalVolumes {
     ) -> Result<T> {
         let (all, handle) = (self.clone(), handle.to_string());
         blocking(move || {
-            let has_it = |node: &&Arc<Node>| node.folders.path(&handle).is_ok_and(|p| p.exists());
-            let nodes = [&all.current].into_iter();
-            let node = nodes.chain(&*all.earlier).find(has_it);
+            let node = all.nodes().find(|node| node.has(&handle));
             node.unwrap_or(&all.current).alone(&handle, work)
         })
         .await
@@ -181,7 +193,13 @@ impl LocalVolumes {
 }
 
 impl Node {
-    fn open(name: &str, root: &Path, agent_dir: &Path, keep: Reserved) -> Result<Node> {
+    fn open(
+        name: &str,
+        root: &Path,
+        agent_dir: &Path,
+        keep: Reserved,
+        kept: Arc<Kept>,
+    ) -> Result<Node> {
         let folders = Folders::open(root)?;
         for (device, file) in loop_device::below(folders.root()) {
             let handle = file.parent().and_then(Path::file_name);
@@ -202,11 +220,13 @@ impl Node {
         folders
             .sweep()
             .map_err(|e| Status::internal(format!("{}: {e}", root.display())))?;
-        let all = folders.all().into_iter();
+        let all = folders
+            .all()
+            .into_iter()
+            .chain(Folders::kept_in(root).all());
         let last = all.filter_map(|(_, volume)| volume.project).max();
-        let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
         Ok(Node {
-            is_on_node_fs: device(root) == device(agent_dir),
+            is_on_node_fs: device_of(root) == device_of(agent_dir),
             requested: OnceLock::new(),
             name: name.to_string(),
             quotas: Quotas::of(folders.root()),
@@ -215,8 +235,13 @@ impl Node {
             keep,
             space: Mutex::default(),
             busy: Mutex::default(),
-            changed: Notify::new(),
+            changed: kept.changed.clone(),
+            kept,
         })
+    }
+
+    fn has(&self, handle: &str) -> bool {
+        self.folders.path(handle).is_ok_and(|path| path.exists())
     }
 
     fn alone<T>(&self, handle: &str, work: impl FnOnce(&Node) -> Result<T>) -> Result<T> {
@@ -267,7 +292,7 @@ impl Node {
                 fs_type: Some(quotas.fs_type.clone()),
                 project: Some(self.next_project.fetch_add(1, Ordering::Relaxed)),
                 claim,
-                used: false,
+                ..Description::default()
             });
         }
         let kind = match requested_type {
@@ -293,7 +318,7 @@ impl Node {
     }
 
     fn make_directory(&self, directory: &Path, project: u32, bytes: u64) -> Result<()> {
-        self.keep.admit(self.disk()?, bytes)?;
+        self.admit(bytes)?;
         let made = std::fs::create_dir(directory);
         made.map_err(|error| Status::internal(format!("{}: {error}", directory.display())))?;
         let quotas = self.quotas()?;
@@ -317,7 +342,7 @@ impl Node {
             match description.project {
                 Some(project) => {
                     let _guard = self.space.lock();
-                    self.keep.admit(self.disk()?, bytes - description.bytes)?;
+                    self.admit(bytes - description.bytes)?;
                     self.quotas()?.limit(project, bytes)?;
                 }
                 None => self.take(&image, bytes)?,
@@ -360,7 +385,8 @@ impl Node {
         }
     }
 
-    fn delete(&self, handle: &str) -> Result<()> {
+    /// Detaches a volume that is to be deleted, unless it is still in use.
+    fn release(&self, handle: &str) -> Result<()> {
         let folder = self.folders.path(handle)?;
         let (image, data) = (folder.join(IMAGE), Path::new(handle).join(DATA));
         let in_use =
@@ -384,6 +410,11 @@ impl Node {
                 return Err(in_use());
             }
         }
+        Ok(())
+    }
+
+    fn delete(&self, handle: &str) -> Result<()> {
+        self.release(handle)?;
         // What cannot be read any more can still be deleted.
         let found = self.folders.read(handle).ok().flatten();
         let project = found.and_then(|found| found.project);
@@ -398,7 +429,19 @@ impl Node {
     /// Lets the file have all its blocks, if the node can spare them. What it has already stays.
     fn take(&self, image: &Path, bytes: u64) -> Result<()> {
         let _guard = self.space.lock();
-        image::reserve(image, bytes, |more| self.keep.admit(self.disk()?, more))
+        image::reserve(image, bytes, |more| self.admit(more))
+    }
+
+    /// Rejects `bytes` that the node cannot spare; otherwise deletes the kept volumes that are in their way.
+    fn admit(&self, bytes: u64) -> Result<()> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        self.keep.admit(self.disk()?, bytes)?;
+        let disk = self.unpromised()?;
+        let needed = (bytes + self.keep.for_new(disk.all)).saturating_sub(disk.free);
+        let root = self.folders.root();
+        self.kept.free(root, needed, |kept| kept.bytes).map(drop)
     }
 
     /// The bytes that these volumes take from pods' ephemeral storage.
@@ -415,7 +458,7 @@ impl Node {
     }
 
     /// The disk on which volumes are stored. What quotas promise is not free, though nothing is there yet.
-    fn disk(&self) -> Result<Supply> {
+    fn unpromised(&self) -> Result<Supply> {
         let all = self.folders.all().into_iter();
         let with_quota = all.filter(|(_, volume)| volume.project.is_some());
         let rest = |handle: String| {
@@ -425,14 +468,21 @@ impl Node {
         let promised: u64 = with_quota.filter_map(|(handle, _)| rest(handle)).sum();
         let disk = DiskSpace::of(self.folders.root());
         let disk = disk.map_err(|error| Status::internal(error.to_string()))?;
-        let free = disk.bytes.available;
-        let requested = self.requested.get().map_or(0, |requested| requested());
-        let allocated = self.reserved_on_node_fs().saturating_add(requested);
-        let unallocated = disk.bytes.total.saturating_sub(allocated);
         Ok(Supply {
-            free: free.saturating_sub(promised).min(unallocated),
+            free: disk.bytes.available.saturating_sub(promised),
             all: disk.bytes.total,
         })
+    }
+
+    /// The disk as new volumes see it: what kept volumes take is free, and what pods request is not.
+    fn disk(&self) -> Result<Supply> {
+        let Supply { free, all } = self.unpromised()?;
+        let kept = self.kept.beside(self.folders.root());
+        let kept: u64 = kept.iter().map(|volume| volume.bytes).sum();
+        let requested = self.requested.get().map_or(0, |requested| requested());
+        let allocated = self.reserved_on_node_fs().saturating_add(requested);
+        let free = (free + kept).min(all.saturating_sub(allocated));
+        Ok(Supply { free, all })
     }
 }
 

@@ -6,16 +6,18 @@
 mod agent;
 mod capacity;
 mod choice;
+mod delete;
 mod expand;
 mod orphaned;
+mod restore;
 mod unused;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_client::storage::local::{HOSTNAME, node_of};
 use api_client::{
-    Change, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_already_exists, is_not_found,
-    storage,
+    Change, EventType, Informer, ObjectKey, Patch, is_already_exists, is_not_found, storage,
 };
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -25,13 +27,12 @@ use serde_json::json;
 use super::provision::{self, FINALIZER};
 use super::{LOCAL_DRIVER as NAME, expansion};
 use crate::context::{Context, Controller, Queue};
-use crate::error::{Error, Outcome};
+use crate::error::Outcome;
 use crate::support::{Backoff, Meta, is_placed, is_ready_node, set_finalizer};
 use agent::AgentError;
 
 pub(crate) use capacity::start as start_capacity;
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Index: the node that was chosen for every volume that is to be made.
 const TO_PROVISION: &str = "local volumes to make by node";
 /// Index: the node of every volume that is to be deleted.
@@ -66,6 +67,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     controller.wake_for_claims();
     controller.wake_for_volumes();
+    controller.wake_for_restores();
     Arc::new(controller)
 }
 
@@ -92,6 +94,7 @@ impl Controller for Local {
         let Some(claim) = self.claims.get(key) else {
             return Ok(());
         };
+        self.restore(&claim).await?;
         if let Some(size) = expansion::wanted(&claim) {
             let name = storage::volume_name(&claim).unwrap_or_default();
             return match self.volumes.get(&ObjectKey::new("", name)) {
@@ -177,7 +180,8 @@ impl Local {
                 }
                 Change::Deleted(_) => (true, false),
             };
-            if is_back {
+            let has_news = matches!(change, Change::Applied { old: Some(old), new } if restore::has_news(old, new));
+            if is_back || has_news {
                 let waiting = volumes.by_index(TO_DELETE, node).into_iter();
                 waiting.for_each(|volume| keys.add(ObjectKey::of(volume.as_ref())));
             }
@@ -258,8 +262,7 @@ impl Local {
             None => choice::node(self.nodes.list(), class, wanted.bytes)?,
         };
         let made = agent::create(&self.context.client, &node, &wanted).await?;
-        let spec = choice::volume_spec(&node, &wanted, &made);
-        Ok(provision::volume(claim, class, made.bytes, spec))
+        Ok(choice::volume(claim, class, &node, &wanted.handle, &made))
     }
 
     async fn give_back(&self, claim: &PersistentVolumeClaim) -> Outcome {
@@ -293,78 +296,12 @@ impl Local {
         }
         Ok(())
     }
-
-    async fn delete(&self, known: &PersistentVolume) -> Outcome {
-        let client = &self.context.client;
-        // The data cannot be brought back, and nobody stops an agent that a former leader calls. So the API is asked whether the
-        // volume is still to be deleted: its policy may be `Retain` by now.
-        let volume = match client.get::<PersistentVolume>(None, known.name()).await {
-            Ok(now) if now.uid() == known.uid() && provision::is_to_delete(&now, NAME) => {
-                Arc::new(now)
-            }
-            Err(status) if !is_not_found(&status) => return Err(status.into()),
-            _ => return Ok(()),
-        };
-        let record = |message: &str| {
-            let recorder = &self.context.recorder;
-            recorder.record(&volume, EventType::Warning, "VolumeFailedDelete", message);
-        };
-        let node = ObjectKey::new("", node_of(&volume).unwrap_or_default());
-        // With its node its data are gone as well.
-        if let Some(node) = self.nodes.get(&node) {
-            if !is_ready_node(&node) {
-                // Nobody waits for a dead node's answer while others have work: its return leads here again.
-                record(&format!("node {} is not ready", node.name()));
-                return Ok(());
-            }
-            if let Err(failure) = agent::delete(client, &node, handle_of(&volume)).await {
-                record(&failure.to_string());
-                return Err(Error::NotReady(failure.to_string()));
-            }
-        }
-        let options = DeleteOptions {
-            uid: volume.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
-        match client
-            .delete::<PersistentVolume>(None, volume.name(), &options)
-            .await
-        {
-            Err(status) if !is_not_found(&status) => return Err(status.into()),
-            _ => {}
-        }
-        // As it is after that, so that nothing else is written back.
-        match client.get::<PersistentVolume>(None, volume.name()).await {
-            Ok(now) if now.uid() == volume.uid() => {
-                set_finalizer(client, &now, FINALIZER, false).await
-            }
-            Err(status) if !is_not_found(&status) => Err(status.into()),
-            _ => Ok(()),
-        }
-    }
 }
 
 /// Whether the claim waits for a volume of ours.
 fn is_asked_for(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(storage::STORAGE_PROVISIONER) == Some(NAME)
         && storage::volume_name(claim).is_none()
-}
-
-/// The node that has the volume, if it is a local one.
-fn node_of(volume: &PersistentVolume) -> Option<&str> {
-    let spec = volume.spec.as_ref()?;
-    spec.csi.as_ref().filter(|csi| csi.driver == NAME)?;
-    let terms = &spec
-        .node_affinity
-        .as_ref()?
-        .required
-        .as_ref()?
-        .node_selector_terms;
-    let mut all = terms
-        .iter()
-        .flat_map(|term| term.match_expressions.iter().flatten());
-    let hostname = all.find(|expression| expression.key == HOSTNAME)?;
-    hostname.values.as_ref()?.first().map(String::as_str)
 }
 
 fn handle_of(volume: &PersistentVolume) -> &str {

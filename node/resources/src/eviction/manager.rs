@@ -153,6 +153,9 @@ impl Loop {
         deps.recorder
             .node(node, true, "EvictionThresholdMet", message);
         if self.pressure == Pressure::Disk {
+            if self.remove_kept_volumes(signal).await {
+                return;
+            }
             self.collect_garbage(signal).await;
         }
         if self.recheck(signal).is_some() && self.evict_one(shortage).await.is_none() {
@@ -161,6 +164,26 @@ impl Loop {
             }
             sleep(MIN_INTERVAL).await;
         }
+    }
+
+    /// Deletes kept data of deleted local volumes on the signal's filesystem. Returns whether there was any.
+    async fn remove_kept_volumes(&mut self, signal: Signal) -> bool {
+        let Some(shortage) = self.recheck(signal) else {
+            return false;
+        };
+        let needed = shortage.threshold.saturating_sub(shortage.available).max(1);
+        let volumes = &self.manager.evictor.deps.local_volumes;
+        let path = self.observer.filesystem(signal);
+        if !volumes.reclaim(path, signal.resource(), needed).await {
+            return false;
+        }
+        // Some filesystems free the blocks in the background.
+        let deadline = Instant::now() + KERNEL_SETTLE_TIMEOUT;
+        let is_unchanged = |now: Shortage| now.available <= shortage.available && !now.is_urgent;
+        while self.recheck(signal).is_some_and(is_unchanged) && Instant::now() < deadline {
+            sleep(MIN_INTERVAL).await;
+        }
+        true
     }
 
     /// Deletes dead containers and unused images, if they are on the signal's filesystem. Returns early if pods write so fast that

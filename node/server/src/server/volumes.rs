@@ -1,12 +1,14 @@
 //! `/volumes/…`: the leader has the local volumes of this node made, grown and deleted. The calls are those of CSI's controller
-//! service, in JSON.
+//! service, in JSON. `restore` brings a deleted volume back, and an administrator calls `purge` to delete kept data.
+
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use node_volumes::{LocalVolumes, ProvisionedVolume, VolumeRequest};
+use node_volumes::{KeepRequest, LocalVolumes, ProvisionedVolume, VolumeRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
@@ -23,9 +25,12 @@ struct Call {
     fs_type: String,
     block: bool,
     claim: String,
+    claim_uid: String,
+    /// How long the data of a deleted volume is kept.
+    keep_seconds: u64,
 }
 
-/// Handles `POST /volumes/{create,expand,delete}`.
+/// Handles `POST /volumes/{create,expand,delete,restore,purge}`.
 pub(super) async fn handle(
     State(context): State<Context>,
     Path(name): Path<String>,
@@ -44,6 +49,7 @@ pub(super) async fn handle(
 }
 
 async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value, Status> {
+    let mut handle = call.handle.clone();
     let made = match name {
         "create" => {
             let volume_request = VolumeRequest {
@@ -56,6 +62,20 @@ async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value
             volumes.create(volume_request).await?
         }
         "expand" => volumes.expand(&call.handle, call.bytes).await?,
+        "restore" => {
+            let (found, made) = volumes.restore(&call.claim_uid).await?;
+            handle = found;
+            made
+        }
+        "purge" => return Ok(json!({"purged": volumes.purge(&call.claim).await?})),
+        "delete" if call.keep_seconds > 0 && !call.claim_uid.is_empty() => {
+            let request = KeepRequest {
+                claim: call.claim,
+                claim_uid: call.claim_uid,
+                duration: Duration::from_secs(call.keep_seconds),
+            };
+            return Ok(json!({"keptUntil": volumes.keep(&handle, request).await?}));
+        }
         "delete" => {
             volumes.delete(&call.handle).await?;
             return Ok(json!({}));
@@ -69,7 +89,7 @@ async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value
         ready,
     } = made;
     Ok(
-        json!({"bytes": bytes, "fsType": fs_type, "path": path.display().to_string(), "ready": ready}),
+        json!({"handle": handle, "bytes": bytes, "fsType": fs_type, "path": path.display().to_string(), "ready": ready}),
     )
 }
 

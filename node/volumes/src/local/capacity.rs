@@ -23,9 +23,24 @@ pub(super) struct Reserved {
 impl Reserved {
     /// Bytes that new volumes may still take, in whole MiB.
     pub(super) fn capacity(&self, disk: Supply) -> u64 {
-        let pressure = self.eviction.least(Resource::Disk, disk.all);
-        let keep = pressure + pressure.saturating_mul(2).min(MAX_HEADROOM_BYTES) + self.system;
-        disk.free.saturating_sub(keep) / MIB * MIB
+        disk.free.saturating_sub(self.for_new(disk.all)) / MIB * MIB
+    }
+
+    /// Bytes that new volumes leave free on a disk of that size.
+    pub(super) fn for_new(&self, all: u64) -> u64 {
+        let (pressure, headroom) = self.threshold_and_headroom(all);
+        pressure + headroom + self.system
+    }
+
+    /// Bytes that kept volumes leave free. It is less, so that a node that is full of volumes can still keep them.
+    pub(super) fn for_kept(&self, all: u64) -> u64 {
+        let (pressure, headroom) = self.threshold_and_headroom(all);
+        pressure + headroom / 2
+    }
+
+    fn threshold_and_headroom(&self, all: u64) -> (u64, u64) {
+        let pressure = self.eviction.least(Resource::Disk, all);
+        (pressure, pressure.saturating_mul(2).min(MAX_HEADROOM_BYTES))
     }
 
     /// Refuses what would not leave the node its reserve.

@@ -102,9 +102,10 @@ impl Node {
         if mounts::at(staging)?.is_some() {
             return Ok(());
         }
-        if !description.used {
+        if !description.used || description.deletion.is_some() {
             let used = Description {
                 used: true,
+                deletion: None,
                 ..description.clone()
             };
             self.folders.describe(handle, &used)?;

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
 use node_core::removal::remove_tree;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -17,6 +18,9 @@ use crate::driver::Result;
 const DESCRIPTION: &str = "volume.json";
 const NEW: &str = ".new-";
 const GONE: &str = ".gone-";
+/// Holds the folders of deleted volumes that are kept. Agents before 0.4, which would never free that space, remove it at their start
+/// because of its prefix. No handle begins with `_`.
+const KEPT: &str = ".gone-_kept";
 /// As names of PersistentVolumes.
 const MAX_HANDLE_BYTES: usize = 253;
 
@@ -37,6 +41,18 @@ pub(super) struct Description {
     /// Whether a pod may have written to it.
     #[serde(default)]
     pub(super) used: bool,
+    /// Set from its deletion until a pod uses it again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deletion: Option<Deletion>,
+}
+
+/// Which claim can get a deleted volume back, and until when.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Deletion {
+    pub(super) claim_uid: String,
+    pub(super) at: Timestamp,
+    pub(super) until: Timestamp,
 }
 
 /// The folders of all volumes.
@@ -80,6 +96,16 @@ impl Folders {
         Ok(Folders { root })
     }
 
+    /// The folders of the deleted volumes that are kept below `root`.
+    pub(super) fn kept_in(root: &Path) -> Folders {
+        let root = root.join(KEPT);
+        Folders { root }
+    }
+
+    pub(super) fn remove_root_if_empty(&self) {
+        let _ = std::fs::remove_dir(&self.root);
+    }
+
     pub(super) fn root(&self) -> &Path {
         &self.root
     }
@@ -117,15 +143,19 @@ impl Folders {
         self.read(handle)?.ok_or_else(absent)
     }
 
-    /// All volumes that can be read.
-    pub(super) fn all(&self) -> Vec<(String, Description)> {
+    /// The names of all entries, not only those of volumes.
+    pub(super) fn handles(&self) -> impl Iterator<Item = String> {
         let entries = std::fs::read_dir(&self.root)
             .into_iter()
             .flatten()
             .flatten();
-        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        entries.filter_map(|entry| entry.file_name().into_string().ok())
+    }
+
+    /// All volumes that can be read.
+    pub(super) fn all(&self) -> Vec<(String, Description)> {
         let one = |name: String| Some((name.clone(), self.read(&name).ok()??));
-        names.filter_map(one).collect()
+        self.handles().filter_map(one).collect()
     }
 
     /// Makes a volume that is not there yet; `fill` puts its data into the folder, and onto the disk.
@@ -174,6 +204,20 @@ impl Folders {
         write(&location, description).map_err(failed(&location))
     }
 
+    /// Moves a volume within its file system. After a crash it is in one of the two places.
+    pub(super) fn move_to(&self, handle: &str, other: &Folders) -> Result<()> {
+        let (from, to) = (
+            self.path(handle)?,
+            Folders::open(&other.root)?.path(handle)?,
+        );
+        let work = || {
+            std::fs::rename(&from, &to)?;
+            sync(&other.root)?;
+            sync(&self.root)
+        };
+        work().map_err(failed(&from))
+    }
+
     /// Removes a volume with all that it holds; one that is not there is gone already.
     pub(super) fn remove(&self, handle: &str) -> Result<()> {
         let (location, gone) = (
@@ -201,7 +245,9 @@ impl Folders {
             let entry = entry?;
             let name = entry.file_name();
             let name = name.to_string_lossy();
-            if name.starts_with(NEW) || name.starts_with(GONE) {
+            if name == KEPT {
+                Folders::kept_in(&self.root).sweep()?;
+            } else if name.starts_with(NEW) || name.starts_with(GONE) {
                 let path = entry.path();
                 tracing::info!(path = %path.display(), "removing the remains of a local volume");
                 if let Err(error) = remove_tree(&path) {

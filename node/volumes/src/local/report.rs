@@ -22,6 +22,8 @@ const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
 const UNUSED: &str = "local.xebec.io/unused-volumes";
 /// The other volumes as `HANDLE=NAMESPACE/CLAIM`, joined by commas. The leader warns of those without a PersistentVolume.
 const USED: &str = "local.xebec.io/used-volumes";
+/// Deleted volumes whose data is kept, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas. An undo finds them by it.
+const KEPT: &str = "local.xebec.io/kept-volumes";
 /// A Node's annotations hold 256 KiB in all.
 const MAX_USED: usize = 400;
 /// How often the disk is looked at: images, logs and pods fill it as well.
@@ -46,6 +48,7 @@ struct CapacityReport {
     capacity: u64,
     unused: String,
     used: String,
+    kept: String,
 }
 
 /// Keeps the annotations true until `stop`, and sends to `reserved` the bytes that volumes take from pods' ephemeral storage.
@@ -65,7 +68,8 @@ pub async fn publish_capacity(
             if now.is_significant(reported.as_ref()) {
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
                 let used = Some(&now.used).filter(|names| !names.is_empty());
-                let annotations = json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used});
+                let kept = Some(&now.kept).filter(|names| !names.is_empty());
+                let annotations = json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used, KEPT: kept});
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 let name = &deps.config.node_name;
                 match nodes.patch(name, &PatchParams::default(), &patch).await {
@@ -91,8 +95,7 @@ impl LocalVolumes {
     async fn report(&self) -> (CapacityReport, u64) {
         let all = self.clone();
         let report = tokio::task::spawn_blocking(move || {
-            let nodes = all.earlier.iter().chain([&all.current]);
-            let reserved = nodes.map(|node| node.reserved_on_node_fs()).sum();
+            let reserved = all.nodes().map(Node::reserved_on_node_fs).sum();
             (all.current.report(&all.earlier), reserved)
         });
         report.await.unwrap_or_default()
@@ -110,7 +113,12 @@ impl Node {
         let used: Vec<_> = used
             .map(|(handle, volume)| format!("{handle}={}", volume.claim))
             .collect();
+        let kept = self.kept.all().into_iter().map(|volume| {
+            let deletion = volume.deletion;
+            format!("{}/{}={}", volume.claim, deletion.claim_uid, deletion.until)
+        });
         CapacityReport {
+            kept: kept.collect::<Vec<_>>().join(","),
             capacity: self.disk().map_or(0, |disk| self.keep.capacity(disk)),
             unused: unused.join(","),
             used: used.join(","),
@@ -124,6 +132,7 @@ impl CapacityReport {
         Some(CapacityReport {
             capacity: annotations.get(CAPACITY_ANNOTATION)?.parse().ok()?,
             unused: annotations.get(UNUSED).cloned().unwrap_or_default(),
+            kept: annotations.get(KEPT).cloned().unwrap_or_default(),
             used: annotations.get(USED).cloned().unwrap_or_default(),
         })
     }
@@ -135,6 +144,7 @@ impl CapacityReport {
             let runs_out = (self.capacity == 0) != (reported.capacity == 0);
             self.unused != reported.unused
                 || self.used != reported.used
+                || self.kept != reported.kept
                 || runs_out
                 || change >= MIN_CHANGE_BYTES.max(reported.capacity / MIN_CHANGE_DIVISOR)
         })
@@ -152,7 +162,7 @@ mod tests {
         let report = |capacity, unused: &str| CapacityReport {
             capacity,
             unused: unused.into(),
-            used: String::new(),
+            ..CapacityReport::default()
         };
         let check = |now: CapacityReport, reported: Option<CapacityReport>, expect| {
             assert_eq!(

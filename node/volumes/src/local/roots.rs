@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use node_core::removal::remove_tree;
 use tonic::Status;
 
 use super::DIRECTORY;
@@ -37,6 +38,17 @@ pub fn outside_volumes(agent_dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Deletes the kept data of deleted volumes, also outside the data directory. The agent must not be running.
+///
+/// # Errors
+/// Some of it is still there.
+pub fn remove_kept_volumes(agent_dir: &Path) -> io::Result<()> {
+    let mut roots = recorded(agent_dir)?;
+    roots.push(agent_dir.join(DIRECTORY));
+    let remove = |root: &PathBuf| remove_tree(Folders::kept_in(root).root());
+    roots.iter().try_for_each(remove)
+}
+
 /// The directory for new volumes, then the others; each once, whatever links lead to it.
 pub(super) fn open(agent_dir: &Path, configured: Option<&Path>) -> Result<Vec<PathBuf>> {
     let record = agent_dir.join(RECORD);
@@ -53,7 +65,9 @@ pub(super) fn open(agent_dir: &Path, configured: Option<&Path>) -> Result<Vec<Pa
     let earlier = before.iter().map(PathBuf::as_path);
     for path in configured.into_iter().chain([&*default]).chain(earlier) {
         let folders = Folders::open(path)?;
-        let is_needed = roots.is_empty() || !volumes_in(path).map_err(failed(path))?.is_empty();
+        let is_needed = roots.is_empty()
+            || Folders::kept_in(path).root().exists()
+            || !volumes_in(path).map_err(failed(path))?.is_empty();
         if is_needed && !roots.iter().any(|root| root == folders.root()) {
             roots.push(folders.root().to_owned());
             keep.extend((path != default).then(|| path.to_owned()));

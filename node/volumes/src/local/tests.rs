@@ -10,6 +10,7 @@ use node_io::find_program;
 use super::*;
 use crate::driver::{AccessMode, AccessType, Context, Driver, Target, VolumeUse};
 
+mod deleted;
 mod quotas;
 
 const MIB: u64 = 1 << 20;

@@ -252,6 +252,11 @@ const MARKS: &[(&str, End)] = &[
         "kubernetes.io/vac-protection",
         By("control-plane/controllers/src/volumes/protection/attributes_classes.rs"),
     ),
+    ("local.xebec.io/keep-deleted", User),
+    (
+        "local.xebec.io/kept-volumes",
+        By("node/volumes/src/local/report.rs"),
+    ),
     (
         "local.xebec.io/room",
         By("node/volumes/src/local/report.rs"),

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::support::{Meta, node_name};
+use crate::volumes::provision;
 
 /// What users read in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +64,13 @@ pub(super) enum Step {
 }
 
 pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
+    if let Some(volume) = former_volume(claim, view) {
+        let message = format!(
+            "waiting for the claim's former volume {} to be deleted",
+            volume.name()
+        );
+        return Step::Wait(Some(VolumeEvent::normal("WaitForVolumeDeletion", message)));
+    }
     let was_bound = claim.annotation(storage::BIND_COMPLETED).is_some();
     match (storage::volume_name(claim), was_bound) {
         (None, true) => lose(
@@ -73,6 +81,24 @@ pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
         (Some(name), false) => take_named(claim, name, view.named.as_ref()),
         (None, false) => find(claim, view),
     }
+}
+
+/// An undo has brought the claim back with its UID, while the volume that it had is being deleted.
+fn former_volume<'a>(
+    claim: &PersistentVolumeClaim,
+    view: &'a View,
+) -> Option<&'a Arc<PersistentVolume>> {
+    let mut named = view.named.iter();
+    let named =
+        named.find(|volume| storage::is_leaving(volume) && storage::is_reserved(volume, claim));
+    // A claim that names no volume wants a new one, which will have the name of the old one.
+    named.or_else(|| {
+        view.volumes.iter().find(|volume| {
+            storage::volume_phase(volume) == "Released"
+                && provision::is_held(volume)
+                && volume.name() == provision::volume_name(claim)
+        })
+    })
 }
 
 fn lose(reason: &'static str, message: &str) -> Step {

@@ -260,3 +260,25 @@ fn the_newest_default_class_counts() {
     assert_eq!(default_class(&classes).as_deref(), Some("a"));
     assert_eq!(default_class(&classes[3..]), None);
 }
+
+#[test]
+fn a_claim_that_returns_is_not_bound_to_a_volume_that_is_being_deleted() {
+    let check = |name: Option<&str>, policy: &str, deleted: Option<&str>, expect: &str| {
+        let spec = json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "ns", "name": "c", "uid": "u"}});
+        let mut former = json!(*volume("pvc-u", spec));
+        former["status"]["phase"] = "Released".into();
+        former["metadata"]["deletionTimestamp"] = json!(deleted);
+        let mut view = View::default();
+        match name {
+            Some(_) => view.named = Some(Arc::new(read(former))),
+            None => view.volumes.push(Arc::new(read(former))),
+        }
+        let found = step(&claim(json!({"volumeName": name}), &[]), &view);
+        assert!(found.starts_with(expect), "{name:?} {policy}: {found}");
+    };
+    let deleted = Some("2026-01-01T00:00:00Z");
+    check(Some("pvc-u"), "Retain", None, "bind pvc-u");
+    check(Some("pvc-u"), "Delete", None, "bind pvc-u");
+    check(Some("pvc-u"), "Delete", deleted, "WaitForVolumeDeletion");
+    check(None, "Delete", None, "WaitForVolumeDeletion");
+}

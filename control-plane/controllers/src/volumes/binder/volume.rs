@@ -35,7 +35,7 @@ pub(super) fn next_step(volume: &PersistentVolume, claim: Option<&PersistentVolu
     if reference.is_none_or(|r| r.uid.as_deref().unwrap_or_default().is_empty()) {
         return Step::Enter(AVAILABLE);
     }
-    let Some(claim) = claim else {
+    let Some(claim) = claim.filter(|_| !storage::is_leaving(volume)) else {
         return Step::Release;
     };
     match storage::volume_name(claim) {

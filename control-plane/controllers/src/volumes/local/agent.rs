@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
-use api_client::{Client, Verb};
+use api_client::{Client, Verb, storage};
 use api_machinery::Status;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,8 @@ pub(super) struct CreateVolumeRequest {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct CreatedVolume {
+    /// Agents before 0.4 do not return it.
+    pub(super) handle: String,
     pub(super) bytes: i64,
     /// None: a raw device.
     pub(super) fs_type: Option<String>,
@@ -104,6 +106,38 @@ pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result
     deleted
         .map(|_: Value| ())
         .map_err(|status| AgentError::new(node, &status))
+}
+
+/// Deletes a volume, and returns until when the node keeps its data. Agents before 0.4 keep none.
+pub(super) async fn delete_keeping(
+    client: &Client,
+    node: &Node,
+    volume: &PersistentVolume,
+    seconds: u64,
+) -> Result<Option<String>, AgentError> {
+    let claim = storage::claim_key(volume).map(|key| key.to_string());
+    let uid = storage::claim_ref(volume).and_then(|claim| claim.uid.as_deref());
+    let asked = json!({"handle": handle_of(volume), "keepSeconds": seconds,
+        "claim": claim.unwrap_or_default(), "claimUid": uid.unwrap_or_default()});
+    let deleted = call::<Value>(client, node.name(), "delete", &asked).await;
+    let deleted = deleted.map_err(|status| AgentError::new(node, &status))?;
+    Ok(deleted["keptUntil"].as_str().map(str::to_owned))
+}
+
+/// Brings back the deleted volume of the claim with that UID.
+pub(super) async fn restore(
+    client: &Client,
+    node: &Node,
+    claim_uid: &str,
+) -> Result<CreatedVolume, AgentError> {
+    let name = node.name();
+    let restored = call(client, name, "restore", &json!({"claimUid": claim_uid})).await;
+    restored.map_err(|status| match status.code {
+        404 | 410 => AgentError::of_all(format!(
+            "node {name} keeps no deleted volume of this claim: create its PersistentVolume, or replace the claim to get an empty volume"
+        )),
+        _ => AgentError::new(node, &status),
+    })
 }
 
 /// Lets a volume have at least `bytes`.

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_client::storage;
+use api_client::storage::{self, local::KEEP_DELETED};
+use component_helpers::parse_duration;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
-    PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm, VolumeNodeAffinity,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm,
+    VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -21,6 +23,21 @@ const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
 /// The attribute of a volume that says where its data is on the node.
 pub(super) const PATH: &str = "path";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
+pub(super) const DEFAULT_KEEP_SECONDS: u64 = 24 * 3600;
+
+/// How long a node keeps a deleted volume, by the annotation of a class or a volume.
+pub(super) fn keep_seconds(object: &impl Meta) -> Result<u64, AgentError> {
+    let Some(text) = object.annotation(KEEP_DELETED) else {
+        return Ok(DEFAULT_KEEP_SECONDS);
+    };
+    let duration = parse_duration(text).ok();
+    let seconds = duration.and_then(|duration| u64::try_from(duration.as_secs()).ok());
+    seconds.ok_or_else(|| {
+        AgentError::of_all(format!(
+            "annotation {KEEP_DELETED} of the StorageClass is {text:?}: it must be a duration such as 72h, or 0"
+        ))
+    })
+}
 
 /// What to ask an agent for.
 pub(super) fn wanted(
@@ -39,6 +56,7 @@ pub(super) fn wanted(
             "a local volume cannot be made from a snapshot or another claim",
         ));
     }
+    keep_seconds(class)?;
     let parameters = class.parameters.clone().unwrap_or_default();
     if let Some(name) = parameters
         .keys()
@@ -89,12 +107,24 @@ fn is_in_topology(node: &Node, term: &TopologySelectorTerm) -> bool {
     })
 }
 
-/// Where the volume is, for the PersistentVolume.
-pub(super) fn volume_spec(
+/// The PersistentVolume for what an agent has made or restored.
+pub(super) fn volume(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
     node: &Node,
-    wanted: &CreateVolumeRequest,
+    handle: &str,
     made: &CreatedVolume,
-) -> PersistentVolumeSpec {
+) -> PersistentVolume {
+    let mut volume = provision::volume(claim, class, made.bytes, volume_spec(node, handle, made));
+    if let Some(duration) = class.annotation(KEEP_DELETED) {
+        let annotations = volume.metadata.annotations.get_or_insert_default();
+        annotations.insert(KEEP_DELETED.into(), duration.into());
+    }
+    volume
+}
+
+/// Where the volume is.
+fn volume_spec(node: &Node, handle: &str, made: &CreatedVolume) -> PersistentVolumeSpec {
     // Agents keep this label at their node's name, by which the volume's node is found again.
     let hostname = NodeSelectorRequirement {
         key: HOSTNAME.into(),
@@ -108,7 +138,7 @@ pub(super) fn volume_spec(
     PersistentVolumeSpec {
         csi: Some(CSIPersistentVolumeSource {
             driver: NAME.into(),
-            volume_handle: wanted.handle.clone(),
+            volume_handle: handle.into(),
             fs_type: made.fs_type.clone(),
             volume_attributes: Some(BTreeMap::from([(PATH.into(), made.path.clone())])),
             ..CSIPersistentVolumeSource::default()
@@ -172,6 +202,20 @@ mod tests {
             json!({}),
             Err("a local volume cannot be made from a snapshot or another claim"),
         );
+    }
+
+    #[test]
+    fn a_class_says_how_long_deleted_volumes_are_kept() {
+        let check = |text: Option<&str>, expect: Option<u64>| {
+            let class = class(json!({"metadata": {"annotations": {KEEP_DELETED: text}}}));
+            assert_eq!(keep_seconds(&class).ok(), expect, "{text:?}");
+        };
+        check(None, Some(86_400));
+        check(Some("0"), Some(0));
+        check(Some("1h30m"), Some(5400));
+        for invalid in ["", "7d", "-1h", "false"] {
+            check(Some(invalid), None);
+        }
     }
 
     #[test]

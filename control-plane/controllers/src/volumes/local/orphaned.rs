@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_client::storage::local::USED;
 use api_client::{EventRecorder, EventType, Informer, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use parking_lot::Mutex;
@@ -14,8 +15,6 @@ use super::{handle_of, node_of};
 use crate::context::{Context, Queue};
 use crate::support::Meta;
 
-/// Where agents name the volumes that a pod has had: `HANDLE=NAMESPACE/CLAIM`, joined by commas.
-const USED: &str = "local.xebec.io/used-volumes";
 /// Index: the node of every local volume.
 const BY_NODE: &str = "local volumes by node";
 /// An agent names a deleted volume for a moment longer.

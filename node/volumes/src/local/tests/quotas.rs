@@ -87,8 +87,12 @@ async fn a_quota_holds_a_directory_to_its_size() {
     assert!(grown.ready && write_as_user(&target.path.join("two"), 32));
     fixture.volumes.delete("v").await.expect_err("still in use");
     fixture.take(&volume, &target).await;
-    let next = request("next", 16);
-    fixture.volumes.create(next).await.expect("made");
+    deleted::keep(&fixture.volumes, "v").await.expect("kept");
+    let kept = fixture.volumes.current.kept.all();
+    assert_eq!(kept[0].bytes / MIB, 40, "only what it holds takes space");
+    let restarted = open(&fixture.root());
+    restarted.create(request("next", 16)).await.expect("made");
+    restarted.restore("v").await.expect("restored");
     let projects = fixture.volumes.current.folders.all();
     let projects: Vec<_> = projects.iter().map(|(_, one)| one.project).collect();
     assert!(projects[0].is_some() && projects[0] != projects[1]);

@@ -1,0 +1,131 @@
+//! A claim is back with its old UID, after an undo or the restore of a snapshot: the node that keeps its deleted volume brings it
+//! back (ADR 0124). Such a claim names its volume, so it never gets an empty one.
+
+use std::sync::Arc;
+
+use api_client::storage::{self, local};
+use api_client::{Change, EventType, ObjectKey, is_already_exists};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use super::agent::{self, AgentError, CreatedVolume};
+use super::{Local, NAME, choice, node_of};
+use crate::error::Outcome;
+use crate::support::{Meta, is_ready_node};
+
+impl Local {
+    /// Claims that appear, whose volume changes, or whose node has news of kept volumes.
+    pub(super) fn wake_for_restores(&self) {
+        let keys = self.queue.clone();
+        self.claims.on_change(move |change| {
+            if let Change::Applied { old, new: claim } = change
+                && storage::volume_name(claim).is_some()
+                && (old.is_none() || !storage::is_bound(claim))
+            {
+                keys.add(ObjectKey::of(claim.as_ref()));
+            }
+        });
+        let keys = self.queue.clone();
+        self.volumes.on_change(move |change| {
+            let volume = change.object();
+            let is_in_same_phase = matches!(change, Change::Applied { old: Some(old), new }
+                if storage::volume_phase(old) == storage::volume_phase(new));
+            if !is_in_same_phase
+                && let Some(claim) = node_of(volume).and(storage::claim_key(volume))
+            {
+                keys.add(claim);
+            }
+        });
+        let keys = self.queue.clone();
+        self.nodes.on_change(move |change| {
+            if let Change::Applied { old, new } = change
+                && old.as_ref().is_none_or(|old| has_news(old, new))
+            {
+                local::kept_claims(new).for_each(|claim| keys.add(claim));
+            }
+        });
+    }
+
+    /// Brings the claim's volume back if it was deleted.
+    pub(super) async fn restore(&self, claim: &Arc<PersistentVolumeClaim>) -> Outcome {
+        let Some(name) = storage::volume_name(claim).filter(|_| !claim.is_deleting()) else {
+            return Ok(());
+        };
+        let volume = self.volumes.get(&ObjectKey::new("", name));
+        let Some(node) = self.node_to_ask(claim, volume.as_deref()) else {
+            return Ok(());
+        };
+        let record = |event_type, reason: &str, message: String| {
+            let recorder = &self.context.recorder;
+            recorder.record(claim, event_type, reason, message);
+        };
+        let (node, made) = match self.ask(node, claim).await {
+            Ok(restored) => restored,
+            Err(failure) => {
+                let message = format!("failed to restore the deleted volume {name}: {failure}");
+                record(EventType::Warning, "VolumeRestoreFailed", message);
+                self.pause(&ObjectKey::of(claim.as_ref()));
+                return Ok(());
+            }
+        };
+        if volume.is_none() {
+            let class = self.class_of_restored(claim);
+            let mut volume = choice::volume(claim, &class, &node, &made.handle, &made);
+            volume.metadata.name = Some(name.to_owned());
+            match self.context.client.create(None, &volume).await {
+                Err(status) if is_already_exists(&status) => {}
+                created => drop(created?),
+            }
+        }
+        let message = format!("Restored the deleted volume {name} on node {}", node.name());
+        record(EventType::Normal, "VolumeRestored", message);
+        Ok(())
+    }
+
+    /// The claim or its PersistentVolume names the node, so that no other node can offer data of its own.
+    fn node_to_ask<'a>(
+        &self,
+        claim: &'a PersistentVolumeClaim,
+        volume: Option<&'a PersistentVolume>,
+    ) -> Option<&'a str> {
+        let Some(volume) = volume else {
+            let is_ours = claim.annotation(storage::STORAGE_PROVISIONER) == Some(NAME);
+            return claim.annotation(storage::SELECTED_NODE).filter(|_| is_ours);
+        };
+        let name = node_of(volume)?;
+        let node = self.nodes.get(&ObjectKey::new("", name))?;
+        let is_bound =
+            storage::volume_phase(volume) == "Bound" && storage::is_reserved(volume, claim);
+        (is_bound && local::kept_until(&node, claim.uid()).is_some()).then_some(name)
+    }
+
+    async fn ask(
+        &self,
+        name: &str,
+        claim: &PersistentVolumeClaim,
+    ) -> Result<(Arc<Node>, CreatedVolume), AgentError> {
+        let node = self.nodes.get(&ObjectKey::new("", name));
+        let node = node.filter(|node| is_ready_node(node));
+        let node = node.ok_or_else(|| AgentError::of_all(format!("node {name} is not ready")))?;
+        let made = agent::restore(&self.context.client, &node, claim.uid()).await?;
+        Ok((node, made))
+    }
+
+    /// The class may have been deleted with the claim. The volume's policy was `Delete`, whatever the class says.
+    fn class_of_restored(&self, claim: &PersistentVolumeClaim) -> StorageClass {
+        let name = storage::claim_class(claim).unwrap_or_default();
+        let class = self.classes.get(&ObjectKey::new("", name));
+        let class = class.filter(|class| class.provisioner == NAME);
+        let mut class = class.map(Arc::unwrap_or_clone).unwrap_or_default();
+        class.metadata.name = Some(name.to_owned());
+        class.provisioner = NAME.into();
+        class.reclaim_policy = Some("Delete".into());
+        class
+    }
+}
+
+/// Whether the node is back, or its agent reports other volumes than before.
+pub(super) fn has_news(old: &Node, new: &Node) -> bool {
+    let differs = |name: &&str| old.annotation(name) != new.annotation(name);
+    is_ready_node(new) && (!is_ready_node(old) || [local::KEPT, local::USED].iter().any(differs))
+}

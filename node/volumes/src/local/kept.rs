@@ -1,0 +1,179 @@
+//! Deleted volumes that the node keeps for a while, so that the deletion of their claim can be undone (ADR 0124).
+//!
+//! A volume's folder is renamed into its directory's folder for kept volumes, and back. `retention` decides which of them go.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tonic::{Code, Status};
+
+use super::folder::{Deletion, Description, Folders};
+use super::quota::Quotas;
+use super::{DATA, IMAGE, retention};
+use crate::driver::Result;
+use crate::usage::fs_usage;
+
+/// A deleted volume whose data is still there.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct KeptVolume {
+    /// The position of its directory among the node's.
+    pub(super) root: usize,
+    pub(super) device: Option<u64>,
+    pub(super) handle: String,
+    /// `NAMESPACE/NAME`.
+    pub(super) claim: String,
+    pub(super) deletion: Deletion,
+    pub(super) project: Option<u32>,
+    /// What its removal frees on the disk.
+    pub(super) bytes: u64,
+    pub(super) inodes: u64,
+}
+
+/// The kept volumes of all directories, which may share a disk.
+pub(super) struct Kept {
+    roots: Vec<Folders>,
+    /// Held while a volume comes or goes.
+    lock: Mutex<()>,
+    /// Shared with all directories.
+    pub(super) changed: Arc<Notify>,
+}
+
+pub(super) fn device_of(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|about| about.dev())
+}
+
+impl Kept {
+    pub(super) fn new(roots: &[PathBuf]) -> Kept {
+        Kept {
+            roots: roots.iter().map(|root| Folders::kept_in(root)).collect(),
+            lock: Mutex::default(),
+            changed: Arc::default(),
+        }
+    }
+
+    /// In the order of their deletion.
+    pub(super) fn all(&self) -> Vec<KeptVolume> {
+        let mut all = Vec::new();
+        for (root, folders) in self.roots.iter().enumerate() {
+            let handles = folders.handles();
+            all.extend(handles.filter_map(|handle| read(root, folders, handle)));
+        }
+        all.sort_by_key(|volume| volume.deletion.at);
+        all
+    }
+
+    /// Those on the file system of `path`.
+    pub(super) fn beside(&self, path: &Path) -> Vec<KeptVolume> {
+        let (mut all, device) = (self.all(), device_of(path));
+        all.retain(|volume| volume.device == device);
+        all
+    }
+
+    /// Moves a volume here whose description has its deletion.
+    pub(super) fn add(&self, from: &Folders, handle: &str) -> Result<()> {
+        self.remove("replaced", |mut all| {
+            all.retain(|volume| volume.handle == handle);
+            all
+        })?;
+        self.remove("too many are kept", retention::over_limit)?;
+        let _held = self.lock.lock();
+        from.move_to(handle, &Folders::kept_in(from.root()))
+    }
+
+    /// Moves a volume back, unless it was removed meanwhile.
+    pub(super) fn restore(&self, volume: &KeptVolume, to: &Folders) -> Result<()> {
+        let _held = self.lock.lock();
+        let (folders, handle) = (&self.roots[volume.root], &volume.handle);
+        if folders.existing(handle)?.deletion.as_ref() != Some(&volume.deletion) {
+            return Err(Status::aborted(format!("volume {handle} was replaced")));
+        }
+        self.changed.notify_one();
+        folders.move_to(handle, to)?;
+        folders.remove_root_if_empty();
+        Ok(())
+    }
+
+    /// Deletes the data of the volumes that `choose` picks from all, and returns them.
+    pub(super) fn remove(
+        &self,
+        reason: &str,
+        choose: impl FnOnce(Vec<KeptVolume>) -> Vec<KeptVolume>,
+    ) -> Result<Vec<KeptVolume>> {
+        let _held = self.lock.lock();
+        let chosen = choose(self.all());
+        let mut outcome = Ok(());
+        for volume in &chosen {
+            // One that fails does not hold the space of the others.
+            outcome = outcome.and(self.remove_one(volume, reason));
+            self.changed.notify_one();
+        }
+        outcome.map(|()| chosen)
+    }
+
+    /// Deletes the oldest on the file system of `path`, until their `size` adds up to `needed`. Returns whether there was any.
+    pub(super) fn free(
+        &self,
+        path: &Path,
+        needed: u64,
+        size: fn(&KeptVolume) -> u64,
+    ) -> Result<bool> {
+        if needed == 0 {
+            return Ok(false);
+        }
+        let device = device_of(path);
+        let removed = self.remove("its space is needed", |mut all| {
+            all.retain(|volume| volume.device == device);
+            retention::to_free(all, needed, size)
+        });
+        Ok(!removed?.is_empty())
+    }
+
+    fn remove_one(&self, volume: &KeptVolume, reason: &str) -> Result<()> {
+        let folders = &self.roots[volume.root];
+        folders.remove(&volume.handle)?;
+        folders.remove_root_if_empty();
+        tracing::info!(
+            volume = volume.handle,
+            claim = volume.claim,
+            reason,
+            "removed the kept data of a deleted local volume"
+        );
+        let quota = volume.project.zip(Quotas::of(folders.root()));
+        quota.map_or(Ok(()), |(project, quotas)| quotas.limit(project, 0))
+    }
+}
+
+fn read(root: usize, folders: &Folders, handle: String) -> Option<KeptVolume> {
+    let folder = folders.path(&handle).ok()?;
+    let description = match folders.read(&handle) {
+        Ok(found) => found?,
+        // No claim can get it back, so it counts as expired.
+        Err(status) if status.code() == Code::DataLoss => Description::default(),
+        Err(_) => return None,
+    };
+    let (bytes, inodes) = match description.project {
+        Some(_) => {
+            let usage = fs_usage(&folder.join(DATA)).unwrap_or_default();
+            let [bytes, inodes] = [usage.bytes, usage.inodes]
+                .map(|amount| amount.map_or(0, |amount| amount.used.unsigned_abs()));
+            (bytes.min(description.bytes), inodes)
+        }
+        None => {
+            let image = folder.join(IMAGE).metadata();
+            (image.map_or(0, |image| image.blocks() * 512), 0)
+        }
+    };
+    Some(KeptVolume {
+        root,
+        device: device_of(&folder),
+        handle,
+        claim: description.claim,
+        deletion: description.deletion.unwrap_or_default(),
+        project: description.project,
+        bytes,
+        inodes,
+    })
+}

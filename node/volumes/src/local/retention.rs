@@ -1,0 +1,139 @@
+//! Which kept volumes go: by age, by number, and for their space. Pure; lists are in the order of deletion.
+
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+
+use super::kept::KeptVolume;
+
+/// Each takes about 80 bytes in an annotation of the Node.
+const MAX_KEPT: usize = 200;
+/// How long a volume stays that expired while the agent was down, or through a step of the clock. Its claim may be back already, and
+/// the clock may be wrong.
+const GRACE: Duration = Duration::from_secs(1800);
+/// A clock that gains more than this between two looks has stepped.
+const MAX_DRIFT: Duration = Duration::from_secs(60);
+
+/// The volume that must go before another is kept: the oldest of the namespace that has the most.
+pub(super) fn over_limit(all: Vec<KeptVolume>) -> Vec<KeptVolume> {
+    if all.len() < MAX_KEPT {
+        return Vec::new();
+    }
+    let neighbours = |volume: &KeptVolume| {
+        let same = |other: &&KeptVolume| namespace(other) == namespace(volume);
+        all.iter().filter(same).count()
+    };
+    let position = (0..all.len()).rev().max_by_key(|at| neighbours(&all[*at]));
+    Vec::from_iter(position.and_then(|at| all.into_iter().nth(at)))
+}
+
+fn namespace(volume: &KeptVolume) -> &str {
+    volume.claim.split('/').next().unwrap_or_default()
+}
+
+/// The oldest volumes whose `size` adds up to `needed`, without those that a later and larger one makes unnecessary.
+pub(super) fn to_free(
+    mut all: Vec<KeptVolume>,
+    needed: u64,
+    size: fn(&KeptVolume) -> u64,
+) -> Vec<KeptVolume> {
+    let mut surplus = all.iter().map(size).sum::<u64>().saturating_sub(needed);
+    all.reverse();
+    all.retain(|volume| match surplus.checked_sub(size(volume)) {
+        Some(rest) => {
+            surplus = rest;
+            false
+        }
+        None => true,
+    });
+    all
+}
+
+/// Whether `pattern` names the volume's claim: `NAMESPACE/NAME`, `NAMESPACE/*` or `*`.
+pub(super) fn matches(pattern: &str, volume: &KeptVolume) -> bool {
+    pattern == "*"
+        || pattern == volume.claim
+        || pattern.strip_suffix("/*") == Some(namespace(volume))
+}
+
+/// Says which times have passed.
+#[derive(Clone, Copy)]
+pub(super) struct Expiry {
+    /// Both clocks at the agent's start, or after the last step.
+    steady_since: (Timestamp, Instant),
+    now: (Timestamp, Instant),
+}
+
+impl Expiry {
+    pub(super) fn new(wall: Timestamp, monotonic: Instant) -> Expiry {
+        Expiry {
+            steady_since: (wall, monotonic),
+            now: (wall, monotonic),
+        }
+    }
+
+    pub(super) fn advance(&mut self, wall: Timestamp, monotonic: Instant) {
+        let gained = Duration::try_from(wall.duration_since(self.now.0)).unwrap_or_default();
+        if gained > monotonic - self.now.1 + MAX_DRIFT {
+            self.steady_since = (wall, monotonic);
+        }
+        self.now = (wall, monotonic);
+    }
+
+    pub(super) fn has_passed(&self, until: Timestamp) -> bool {
+        let (wall, monotonic) = self.steady_since;
+        until <= self.now.0 && (until > wall || self.now.1 - monotonic >= GRACE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn volume(claim: &str, bytes: u64) -> KeptVolume {
+        KeptVolume {
+            claim: claim.into(),
+            bytes,
+            ..KeptVolume::default()
+        }
+    }
+
+    #[test]
+    fn the_oldest_give_their_space_and_no_more_than_needed() {
+        let check = |needed: u64, expect: &[u64]| {
+            let all = [0, 2, 3, 50, 4].map(|bytes| volume("", bytes)).into();
+            let freed = to_free(all, needed, |volume| volume.bytes);
+            let freed: Vec<_> = freed.iter().map(|volume| volume.bytes).collect();
+            assert_eq!(freed, expect, "{needed}");
+        };
+        check(0, &[]);
+        check(1, &[2]);
+        check(4, &[3, 2]);
+        check(6, &[50]);
+        check(99, &[4, 50, 3, 2]);
+    }
+
+    #[test]
+    fn a_busy_namespace_pushes_out_only_its_own_volumes() {
+        let mut all = vec![volume("shop/db", 1), volume("ci/first", 1)];
+        all.resize(MAX_KEPT - 1, volume("ci/later", 1));
+        assert_eq!(over_limit(all.clone()), []);
+        all.push(volume("shop/cache", 1));
+        assert_eq!(over_limit(all), [volume("ci/first", 1)]);
+    }
+
+    #[test]
+    fn neither_a_restart_nor_a_step_of_the_clock_removes_data_at_once() {
+        let (start, wall) = (Instant::now(), |s| Timestamp::from_second(s).unwrap());
+        let mut expiry = Expiry::new(wall(100), start);
+        let mut check = |clock: i64, elapsed: u64, expect: [bool; 3]| {
+            expiry.advance(wall(clock), start + Duration::from_secs(elapsed));
+            let passed = [50, 105, 9000].map(|until| expiry.has_passed(wall(until)));
+            assert_eq!(passed, expect, "{clock}");
+        };
+        check(110, 10, [false, true, false]);
+        check(2100, 2000, [true, true, false]);
+        check(99_000, 2010, [false, false, false]);
+        check(101_000, 4010, [true, true, true]);
+    }
+}

@@ -1,0 +1,119 @@
+//! Deleted volumes come back for their claim alone, and give way when their space is needed.
+
+use jiff::Timestamp;
+use node_core::thresholds::Resource;
+
+use super::super::retention::Expiry;
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The claim's name and UID are the handle.
+pub(super) async fn keep(volumes: &LocalVolumes, handle: &str) -> Result<Option<Timestamp>> {
+    let request = KeepRequest {
+        claim: format!("shop/{handle}"),
+        claim_uid: handle.into(),
+        duration: HOUR,
+    };
+    volumes.keep(handle, request).await
+}
+
+fn kept(volumes: &LocalVolumes) -> Vec<String> {
+    let all = volumes.current.kept.all().into_iter();
+    all.map(|volume| volume.handle).collect()
+}
+
+fn raw(handle: &str, mib: u64) -> VolumeRequest {
+    VolumeRequest {
+        block: true,
+        ..request(handle, mib)
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_volume_comes_back_for_its_claim_alone() {
+    let Some(mut fixture) = Fixture::new() else {
+        return;
+    };
+    let volume = volume("v", mounted());
+    fixture.volumes.create(request("v", 16)).await.unwrap();
+    fixture.volumes.expand("v", 32 * MIB).await.unwrap();
+    let target = fixture.give(&volume, "a").await;
+    std::fs::write(target.path.join("file"), "rows").unwrap();
+    keep(&fixture.volumes, "v").await.expect_err("still in use");
+    fixture.take(&volume, &target).await;
+    let until = keep(&fixture.volumes, "v").await.unwrap().expect("kept");
+
+    fixture.volumes = open(&fixture.root());
+    let volumes = &fixture.volumes;
+    assert_eq!(keep(volumes, "v").await.unwrap(), Some(until));
+    let staged = volumes.stage(&volume, &fixture.location("other")).await;
+    assert_eq!(staged.unwrap_err().code(), Code::NotFound);
+    for uid in ["another", ""] {
+        let rejected = volumes.restore(uid).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::NotFound);
+    }
+    volumes.create(raw("v", 1)).await.unwrap();
+    volumes.restore("v").await.expect_err("its name is taken");
+    volumes.delete("v").await.unwrap();
+    for _ in 0..2 {
+        let (handle, made) = volumes.restore("v").await.unwrap();
+        assert_eq!((handle.as_str(), made.bytes), ("v", 32 * MIB));
+    }
+    let target = fixture.give(&volume, "b").await;
+    assert_eq!(std::fs::read(target.path.join("file")).unwrap(), b"rows");
+    fixture.take(&volume, &target).await;
+
+    keep(volumes, "v").await.unwrap();
+    volumes.purge("").await.expect_err("it names no claim");
+    assert!(volumes.purge("sho/*").await.unwrap().is_empty());
+    assert_eq!(volumes.purge("shop/*").await.unwrap(), ["shop/v"]);
+    volumes.restore("v").await.expect_err("purged");
+}
+
+#[tokio::test]
+async fn kept_volumes_give_way() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let disk = fixture.location("disk");
+    let mount = [
+        "-t",
+        "tmpfs",
+        "-o",
+        "size=64M",
+        "disk",
+        disk.to_str().unwrap(),
+    ];
+    crate::exec::run("mount", &mount).unwrap();
+    let volumes = open(&disk);
+    for handle in ["a", "b", "c", "d", "e"] {
+        volumes.create(raw(handle, 10)).await.unwrap();
+        keep(&volumes, handle).await.unwrap();
+    }
+    // New volumes go to another directory of the same disk.
+    let reserve = &volumes.current.keep;
+    let volumes = LocalVolumes::open_roots("n", &disk, Some(&disk.join("new")), reserve).unwrap();
+    assert_eq!(reserve.capacity(volumes.current.disk().unwrap()), 60 * MIB);
+    volumes.create(raw("new", 61)).await.expect_err("too large");
+    assert_eq!(kept(&volumes).len(), 5);
+    volumes.create(raw("new", 15)).await.unwrap();
+    assert_eq!(kept(&volumes), ["b", "c", "d", "e"]);
+    volumes.expand("new", 25 * MIB).await.unwrap();
+    assert_eq!(kept(&volumes), ["c", "d", "e"]);
+
+    let (wall, monotonic) = (Timestamp::now(), Instant::now());
+    let mut expiry = Expiry::new(wall, monotonic);
+    volumes.remove_due(expiry).unwrap();
+    assert_eq!(kept(&volumes).len(), 3);
+    write(&disk.join("logs"), 7).unwrap();
+    volumes.remove_due(expiry).unwrap();
+    assert_eq!(kept(&volumes), ["d", "e"]);
+    assert!(!volumes.reclaim(&fixture.root(), Resource::Disk, 1).await);
+    assert!(!volumes.reclaim(&disk, Resource::Inodes, 1).await);
+    assert!(volumes.reclaim(&disk, Resource::Disk, 1).await);
+    assert_eq!(kept(&volumes), ["e"]);
+    expiry.advance(wall + HOUR, monotonic + HOUR);
+    volumes.remove_due(expiry).unwrap();
+    assert!(kept(&volumes).is_empty());
+}
