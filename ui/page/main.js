@@ -4,10 +4,11 @@ import { all, connection, follow, logIn } from "./api.js";
 import { h, onRedraw, patch, redraw } from "./dom.js";
 import { closeLogs } from "./logs.js";
 import { pages } from "./tables.js";
+import { closeTimeline, historyPage } from "./timeline.js";
 import { attention, details, filter, list, locked, overview, rowsOf } from "./views.js";
 import { empty, icon, needsAttention, number } from "./widgets.js";
 
-// Path, title, kinds and icon. The keys 1 to 8 open them.
+// Path, title, kinds and icon. The keys 1 to 9 open them.
 const SECTIONS = [
   ["", "Overview", [], "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z"],
   ["workloads", "Workloads", ["Workload"], "m12 3 9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5"],
@@ -17,6 +18,7 @@ const SECTIONS = [
   ["volumes", "Volumes", ["PersistentVolumeClaim", "PersistentVolume"], "M4 6c0-4 16-4 16 0S4 10 4 6v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0"],
   ["events", "Events", ["Event"], "M3 12h4l3-8 4 16 3-8h4"],
   ["control-plane", "Control plane", ["Master", "Snapshot", "Certificate"], "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM10 9l-4 6M14 9l4 6M9 18h6"],
+  ["history", "History", [], "M4 12a8 8 0 1 0 3-6L4 9M4 4v5h5M12 8v4l3 2"],
 ];
 const MOON = "M20 14A8 8 0 1 1 10 4a7 7 0 0 0 10 10z";
 
@@ -40,13 +42,14 @@ function content(path) {
   if (connection === "connecting") return empty("Loading…");
   if (!path) return overview();
   if (path === "attention") return attention();
+  if (path.split("/")[0] === "history") return historyPage(path);
   const [, title, kinds] = SECTIONS.find(([own]) => own === path) ?? [];
   return title ? list(title, kinds) : details(path);
 }
 
 function navigation([path, title, kinds, drawing], at) {
   const count = path !== "events" && kinds.flatMap(rowsOf).filter(needsAttention).length;
-  const attributes = { href: `#/${path}`, "aria-current": path === currentPath() && "page", "aria-keyshortcuts": at + 1 };
+  const attributes = { href: `#/${path}`, "aria-current": path === currentPath().split("/")[0] && "page", "aria-keyshortcuts": at + 1 };
   return h("a", attributes, icon(drawing), title, count > 0 && h("b.badge.warning", { title: "Need attention" }, `${number(count)} !`));
 }
 
@@ -71,6 +74,7 @@ onRedraw(() => {
 addEventListener("hashchange", () => {
   logIn();
   closeLogs();
+  closeTimeline();
   pages.clear();
   filter.text = "";
   main.focus({ preventScroll: true });

@@ -4,8 +4,9 @@ import { all, compare, find, worstFirst } from "./api.js";
 import { h, redraw } from "./dom.js";
 import { logs } from "./logs.js";
 import { COLUMNS, pages, table } from "./tables.js";
+import { lastChange, latestChanges } from "./timeline.js";
 import { usageOf } from "./usage.js";
-import { age, badge, bytes, card, empty, href, lines, link, meter, needsAttention, notices, number, plural, pluralOf } from "./widgets.js";
+import { age, badge, bytes, card, empty, heading, href, lines, link, meter, needsAttention, notices, number, plural, pluralOf } from "./widgets.js";
 
 const WORKLOADS = ["Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 // How many the overview shows.
@@ -15,10 +16,10 @@ const TITLES = { PersistentVolumeClaim: "Claims", PersistentVolume: "Volumes" };
 export const filter = { text: "", namespace: "" };
 
 const kindsOf = (kind) => (kind === "Workload" ? WORKLOADS : [kind]);
+const isFailingWorkload = (row) => WORKLOADS.includes(row.kind) && needsAttention(row);
 const sum = (rows, field) => rows.reduce((total, row) => total + row[field], 0);
 const titleOf = (kind) => TITLES[kind] ?? pluralOf(kind);
 const more = (section, text = "View all") => h("a.more", { href: `#/${section}` }, text);
-const heading = (title, subtitle, ...rest) => h("header.heading", h("div", h("h1", title), h("p", subtitle)), rest);
 
 export function rowsOf(kind) {
   if (kind === "Certificate") return all(kind).toSorted((a, b) => compare(a.expires, b.expires));
@@ -94,7 +95,8 @@ function usage(title, used, total, format) {
 
 function item(row, key, end) {
   const place = key.split("/", 2).filter(Boolean).join(" in ");
-  return h(`li.${row.level}`, { "data-key": row.key }, h("div", link(key), " ", h("small", place)), end, h("p.why", row.why));
+  const change = isFailingWorkload(row) && lastChange(row);
+  return h(`li.${row.level}`, { "data-key": row.key }, h("div", link(key), " ", h("small", place)), end, h("p.why", row.why), change);
 }
 
 /** One for each reason, so that one busy workload does not fill the list. */
@@ -172,7 +174,7 @@ export function list(title, kinds) {
   return [heading(title, kinds.length === 1 && plural(rows[0].length, kinds[0].toLowerCase()), controls), tables];
 }
 
-/** One object, with its pods, log and events. */
+/** One object, with its pods, log, events and changes. */
 export function details(key) {
   const row = find(key);
   if (!row) return [notices(key.split("/")[0]) || heading("Not found", `There is no ${key}. It may have been deleted.`)];
@@ -210,8 +212,10 @@ export function details(key) {
     heading(row.name, row.kind, badge(row)),
     h(`p.banner.${row.level}`, row.why),
     h("section.card", facts(Object.entries({ ...Object.fromEntries(columns), ...others }))),
+    isFailingWorkload(row) && latestChanges(row, true),
     row.kind === "Pod" && row.node && logs(row),
     Object.entries(related).map(([kind, rows]) => rows.length > 0 && card(titleOf(kind), null, table(kind, rows))),
+    !isFailingWorkload(row) && latestChanges(row, false),
   ];
 }
 

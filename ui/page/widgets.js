@@ -46,6 +46,7 @@ export function meter(label, used, total) {
   );
 }
 
+export const heading = (title, subtitle, ...rest) => h("header.heading", h("div", h("h1", title), h("p", subtitle)), rest);
 export const card = (title, action, ...content) => h("section.card", h("header", h("h2", title), action), content);
 export const empty = (text) => h("p.empty", text);
 

@@ -2,10 +2,12 @@
 //!
 //! Each object becomes a small [`Row`] (`kinds`), from lists or watches with the caller's permissions (`sources`). `view` joins the
 //! rows and finds why a workload does not run. `server` streams them to the page in `ui/page`, which only displays them; `report`
-//! writes them as text. It sends the API nothing but GET. Only the report reads Secrets and ConfigMaps, to redact their values.
+//! writes them as text. It sends the API nothing but GET. Only the report reads Secrets and ConfigMaps, to redact their values;
+//! the diffs of the journal (`history`) show ConfigMaps too.
 
 mod access;
 mod confidential;
+mod history;
 mod kinds;
 mod redact;
 mod report;

@@ -1,4 +1,4 @@
-//! Serves the page, its rows and pods' logs and usage. It is no proxy: the browser reaches nothing else of the API.
+//! Serves the page, its rows, the journal of changes, and pods' logs and usage. It is no proxy: the browser reaches nothing else of the API.
 
 use std::convert::Infallible;
 use std::io;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api_machinery::dns_subdomain_errors;
 use axum::body::Body;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Query, RawQuery, Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -20,21 +20,24 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::access::{self, Access};
+use crate::history;
 use crate::kinds::pod_usage;
 use crate::row::{Row, Rows};
 use crate::sources::{self, Sources};
 
 const JS: &str = "text/javascript";
 #[rustfmt::skip]
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 13] = [
     ("/", "text/html", include_str!("../page/index.html")),
     ("/style.css", "text/css", include_str!("../page/style.css")),
     ("/icon.svg", "image/svg+xml", include_str!("../page/icon.svg")),
     ("/main.js", JS, include_str!("../page/main.js")),
     ("/api.js", JS, include_str!("../page/api.js")),
+    ("/changes.js", JS, include_str!("../page/changes.js")),
     ("/dom.js", JS, include_str!("../page/dom.js")),
     ("/logs.js", JS, include_str!("../page/logs.js")),
     ("/tables.js", JS, include_str!("../page/tables.js")),
+    ("/timeline.js", JS, include_str!("../page/timeline.js")),
     ("/usage.js", JS, include_str!("../page/usage.js")),
     ("/views.js", JS, include_str!("../page/views.js")),
     ("/widgets.js", JS, include_str!("../page/widgets.js")),
@@ -81,6 +84,7 @@ pub async fn serve(
 fn router(server: Arc<Server>) -> Router {
     let mut router = Router::new()
         .route("/rows", get(rows))
+        .route("/changes", get(changes))
         .route("/logs", get(logs))
         .route("/usage", get(usage))
         .route_layer(from_fn_with_state(server.clone(), require_session))
@@ -186,10 +190,20 @@ async fn logs(
         .all(|name| dns_subdomain_errors(name).is_empty());
     let query =
         format!("container={container}&previous={previous}&follow=true&tailLines={LOG_LINES}");
-    let request = http::Request::get(format!(
-        "/api/v1/namespaces/{namespace}/pods/{pod}/log?{query}"
-    ));
-    let request = request.body(Vec::new().into()).ok().filter(|_| are_names);
+    let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?{query}");
+    relay(&server, are_names.then_some(path)).await
+}
+
+async fn changes(
+    State(server): State<Arc<Server>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, (StatusCode, String)> {
+    relay(&server, history::path(&query.unwrap_or_default())).await
+}
+
+/// Streams the API's response to a GET. Without a `path`, the page has sent an invalid name.
+async fn relay(server: &Server, path: Option<String>) -> Result<Response, (StatusCode, String)> {
+    let request = path.and_then(|path| http::Request::get(path).body(Vec::new().into()).ok());
     let request = request.ok_or((StatusCode::BAD_REQUEST, "invalid name".to_owned()))?;
     let client = server.client.borrow().clone();
     let response = client.send(request).await;
