@@ -5,3 +5,4 @@ mod databases;
 mod details;
 mod local;
 mod scheduling;
+mod undo;

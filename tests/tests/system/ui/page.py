@@ -1,12 +1,10 @@
 """The page, on the cluster of workloads.yaml."""
 
-import json
 import re
-import tempfile
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
 
-from browser import DESKTOP, PHONE, chromium, expect, kubectl, open_section, shows, ui
+from browser import DESKTOP, PHONE, chromium, expect, fits, kubectl, open_section, shows, tenant, ui
 
 SCRIPT = "<script>alert(1)</script>"
 CONTENT = {
@@ -19,12 +17,6 @@ CONTENT = {
     "Events": [],
     "Control plane": ["leader", "Saved", "apiserver", "Valid"],
 }
-
-
-def fits(page):
-    too_wide = "all => all.filter(one => one.scrollWidth > one.clientWidth).map(one => one.innerText)"
-    found = page.locator("html, .card").evaluate_all(too_wide)
-    assert not found, found
 
 
 def search(page, section, text):
@@ -89,6 +81,8 @@ def rejects_strangers(page, link):
         ("GET", logs + "../secrets", own, 400),
         ("GET", "/usage?namespace=default&pod=a", {}, 401),
         ("GET", "/usage?namespace=default&pod=../a", own, 400),
+        ("GET", "/changes", {}, 401),
+        ("GET", "/changes?namespace=../a", own, 400),
         ("GET", "/api/v1/secrets", own, 404),
         ("DELETE", "/rows", own, 405),
     ]:
@@ -103,19 +97,12 @@ def rejects_strangers(page, link):
 
 def shows_a_tenant_only_their_own(page):
     kubectl("create namespace tenant")
-    kubectl("-n tenant create serviceaccount viewer")
-    kubectl("-n tenant create rolebinding viewer --clusterrole=view --serviceaccount=tenant:viewer")
     kubectl("-n tenant create deployment theirs --image=absent --replicas=0")
-    config = json.loads(kubectl("config view --raw -o json"))
-    config["users"][0]["user"] = {"token": kubectl("-n tenant create token viewer").strip()}
-    config["contexts"][0]["context"]["namespace"] = "tenant"
-    with tempfile.NamedTemporaryFile("w") as file:
-        print(json.dumps(config), file=file, flush=True)
-        with ui(f"--kubeconfig={file.name}") as link:
-            page.goto(link)
-            shows(page, "Only the namespace tenant", "You may not see Nodes", "You may not see Masters")
-            open_section(page, "Workloads")
-            expect(page.locator("tbody a")).to_have_text(["theirs"])
+    with tenant("tenant") as kubeconfig, ui(kubeconfig) as link:
+        page.goto(link)
+        shows(page, "Only the namespace tenant", "You may not see Nodes", "You may not see Masters")
+        open_section(page, "Workloads")
+        expect(page.locator("tbody a")).to_have_text(["theirs"])
     shows(page, "does not respond", "theirs")
 
 

@@ -12,14 +12,14 @@ use tests::{
 
 /// What a busy machine may take for one step.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
+pub(super) const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
 const SERVERS: [&str; 3] = ["db-0", "db-1", "db-2"];
-const POSTGRESQL: &str = include_str!("databases/postgresql.yaml");
+pub(super) const POSTGRESQL: &str = include_str!("databases/postgresql.yaml");
 
 /// Masters and, in the same order, who asks them.
-struct Cluster {
-    machines: Vec<Machine>,
-    kubectls: Vec<Kubectl>,
+pub(super) struct Cluster {
+    pub(super) machines: Vec<Machine>,
+    pub(super) kubectls: Vec<Kubectl>,
     _network: Network,
 }
 
@@ -78,7 +78,7 @@ fn start(host: Host, name: &str, join: &[String]) -> Result<Machine> {
     Machine::start(host, "server", name, &[&[advertise], join].concat())
 }
 
-fn found() -> Result<Cluster> {
+pub(super) fn found() -> Result<Cluster> {
     let network = Network::new()?;
     let mut machines = vec![start(network.host(10)?, MASTERS[0], &[])?];
     let mut kubectls = vec![machines[0].kubectl()?];
@@ -102,7 +102,7 @@ fn found() -> Result<Cluster> {
 }
 
 /// What the server answers to the statement.
-fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<String> {
+pub(super) fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<String> {
     let response = kubectl.run(&format!(
         "exec {server} -- psql -h /tmp -U postgres -Atqc '{statement}'"
     ))?;
@@ -160,14 +160,18 @@ fn kill_a_server(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// With its agent. Its server goes on meanwhile, and is the same afterwards.
-fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn leader(cluster: &Cluster) -> Result<usize> {
     let members = xebec(&cluster.machines[0].kubeconfig(), &["member", "list"])?;
     let leads = |name: &&str| {
         let mut lines = members.lines();
         lines.any(|line| line.contains(*name) && line.contains(" leader "))
     };
-    let leader = MASTERS.iter().position(leads).context("nobody leads")?;
+    MASTERS.iter().position(leads).context("nobody leads")
+}
+
+/// With its agent. Its server goes on meanwhile, and is the same afterwards.
+fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
+    let leader = leader(cluster)?;
     let other = cluster.kubectls[(leader + 1) % 3].clone();
     let containers = || -> Result<Vec<String>> {
         let all = SERVERS.iter();

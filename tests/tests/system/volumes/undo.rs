@@ -1,0 +1,183 @@
+//! `xebec undo` brings back a deleted namespace with the data of its volumes, and says beforehand where that data is. Needs root.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tests::{Cluster, Kubectl, contains, eventually, from_conda, repository, run, xebec};
+
+use super::databases::{MASTERS, POSTGRESQL, ask, found, leader};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const UNDO: [&str; 3] = ["undo", "namespace/shop", "--yes"];
+const DELETE: &str = "delete namespace shop --timeout=180s";
+const SERVER: &str = "-n shop db-0";
+const ADDRESS: &str = "-n shop get service orders -o jsonpath={.spec.clusterIP}";
+const PRICE: &str = "-n shop get price tea -o jsonpath={.spec.cents}";
+
+fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
+    eventually(command, WAIT_TIMEOUT, || {
+        let printed = kubectl.run(command)?;
+        ensure!(printed.trim() == expect, "{printed:?} is not {expect:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_namespace_comes_back_with_its_rows_after_the_leader_died() -> Result<()> {
+    let Some(programs) = from_conda() else {
+        skip::because("PostgreSQL and helm are not installed");
+        return Ok(());
+    };
+    let mut cluster = found()?;
+    let first = leader(&cluster)?;
+    // The database runs on a master that survives.
+    let home = (first + 1) % 3;
+    let kubectl = cluster.kubectls[home].clone();
+    let others = format!("-l kubernetes.io/hostname!={}", MASTERS[home]);
+    kubectl.run(&format!("cordon {others}"))?;
+    let database = POSTGRESQL
+        .replace("$POSTGRESQL", &programs.display().to_string())
+        .replace("replicas: 3", "replicas: 1");
+    let helm = |verb: &str, cents: u32, buffers: &str| {
+        let mut helm = Command::new(programs.join("bin/helm"));
+        helm.env("KUBECONFIG", kubectl.kubeconfig())
+            .args([verb, "shop", "-n=shop", "--wait", "--values=-"])
+            .arg(repository().join("tests/tests/system/volumes/undo/chart"));
+        let values = json!({"database": database, "cents": cents, "buffers": buffers});
+        run(&mut helm, &values.to_string())?.ok()
+    };
+    kubectl.run("create namespace shop")?;
+    helm("install", 250, "16MB")?;
+    kubectl.run(&format!("uncordon {others}"))?;
+    let fill = "create table orders as select generate_series(1, 1000) id";
+    ask(&kubectl, SERVER, fill)?;
+    let address = kubectl.run(ADDRESS)?;
+
+    kubectl.run(DELETE)?;
+    prints(&kubectl, "get pv -o name", "")?;
+    // On an overloaded machine, leadership may have moved to the database's node, which must then return.
+    let killed = leader(&cluster)?;
+    cluster.machines[killed].kill()?;
+    if killed == home {
+        cluster.machines[killed].spawn()?;
+    }
+    prints(&kubectl, "get namespace shop --ignore-not-found", "")?;
+    let start = Instant::now();
+    let plan = xebec(kubectl.kubeconfig(), &UNDO)?;
+    println!("{plan}");
+    contains(&plan, &format!("kept on node {} until", MASTERS[home]))?;
+    let answers = |statement: &str, expect: &str| {
+        eventually(statement, WAIT_TIMEOUT, || {
+            contains(&ask(&kubectl, SERVER, statement)?, expect)
+        })
+    };
+    answers("select sum(id) from orders", "500500")?;
+    println!("the rows are back after {:.1?}", start.elapsed());
+    prints(&kubectl, ADDRESS, &address)?;
+    eventually("the Service leads to the database", WAIT_TIMEOUT, || {
+        kubectl.run(&format!(
+            "exec {SERVER} -- pg_isready -U postgres -h {address}"
+        ))
+    })?;
+    prints(&kubectl, PRICE, "250")?;
+
+    contains(&helm("upgrade", 300, "20MB")?, "REVISION: 2")?;
+    prints(&kubectl, PRICE, "300")?;
+    answers("show shared_buffers", "20MB")?;
+    answers("select sum(id) from orders", "500500")
+}
+
+/// Each claim with its class, what the plan says of it, and whether its file comes back.
+const CLAIMS: [(&str, &str, &str, bool); 4] = [
+    ("grown", "local-path", "is kept on node node-1", true),
+    ("archive", "retain", "is retained in", true),
+    ("cache", "scratch", "is gone", false),
+    ("private", "local", "is gone", false),
+];
+
+const CLASSES: &str = "
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: retain}
+provisioner: local.xebec.io
+reclaimPolicy: Retain
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: scratch, annotations: {local.xebec.io/keep-deleted: '0'}}
+provisioner: local.xebec.io
+";
+
+fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
+    let mut items = Vec::from(CLAIMS.map(|(name, class, ..)| {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
+            "storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}})
+    }));
+    let volumes = CLAIMS
+        .map(|(name, ..)| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let mounts = CLAIMS.map(|(name, ..)| json!({"name": name, "mountPath": format!("/{name}")}));
+    let pod = json!({"terminationGracePeriodSeconds": 1, "volumes": volumes,
+        "containers": [{"name": "c", "image": "xebec-example:1", "volumeMounts": mounts}]});
+    items.push(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "user"}, "spec": {
+        "selector": {"matchLabels": {"app": "user"}}, "template": {"metadata": {"labels": {"app": "user"}}, "spec": pod}}}));
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    kubectl.run("create namespace shop")?;
+    kubectl.run_with("-n shop create -f -", &list.to_string())?;
+    Ok(())
+}
+
+#[test]
+fn the_plan_says_which_data_comes_back() -> Result<()> {
+    const EXEC: &str = "-n shop exec deployment/user --";
+    const SIZE: &str =
+        "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    kubectl.run_with("create -f -", CLASSES)?;
+    create_claims_and_their_user(&kubectl)?;
+    for (name, ..) in CLAIMS {
+        prints(&kubectl, &format!("{EXEC} touch /{name}/file"), "")?;
+    }
+    kubectl.run(
+        r#"-n shop patch pvc grown -p {"spec":{"resources":{"requests":{"storage":"32Mi"}}}}"#,
+    )?;
+    prints(&kubectl, SIZE, "32Mi")?;
+
+    kubectl.run(DELETE)?;
+    prints(&kubectl, "get pv -o jsonpath={..claimRef.name}", "archive")?;
+    let purge = "create --raw /api/v1/nodes/node-1/proxy/volumes/purge -f -";
+    let purged = kubectl.run_with(purge, r#"{"claim": "shop/private"}"#)?;
+    contains(&purged, r#"["shop/private"]"#)?;
+    eventually("the Node says so", WAIT_TIMEOUT, || {
+        ensure!(
+            !kubectl
+                .run("get node node-1 -o yaml")?
+                .contains("shop/private")
+        );
+        Ok(())
+    })?;
+    let plan = xebec(&cluster.kubeconfig(), &UNDO)?;
+    for (name, _, verdict, comes_back) in CLAIMS {
+        let line = plan.lines().find(|line| line.contains(name));
+        contains(line.with_context(|| plan.clone())?, verdict)?;
+        let files = if comes_back { "file" } else { "" };
+        prints(&kubectl, &format!("{EXEC} ls /{name}"), files)?;
+    }
+    prints(&kubectl, SIZE, "32Mi")?;
+
+    // A second time, and without waiting for the volumes' deletion.
+    kubectl.run(DELETE)?;
+    xebec(&cluster.kubeconfig(), &UNDO)?;
+    prints(&kubectl, &format!("{EXEC} ls /grown"), "file")?;
+
+    // The next owner of these names gets none of the data.
+    kubectl.run(DELETE)?;
+    create_claims_and_their_user(&kubectl)?;
+    prints(
+        &kubectl,
+        &format!("{EXEC} find /grown /archive -type f"),
+        "",
+    )
+}
