@@ -43,6 +43,8 @@ const SCRIPTS: [(Kind, &str); 6] = [
 /// Leaves the node the time to evict another pod first: 20 MB at a time, kept by a pipe that nobody reads.
 const SLOW_MEMORY: &str =
     "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
+/// The same for the disk, at 30 MB a second. If the disk is ever full, the hog ends without an eviction, which is a violation.
+const SLOW_DISK: &str = "for i in $(seq 200); do dd if=/dev/zero bs=6M count=1 of=/scratch/$i || exit 137; sleep 0.2; done";
 /// Writes the archive `$0` of an image `$1` with one layer of 25 MB.
 const BUILD_IMAGE: &str = r#"set -e; mkdir -p "$0.d"; cd "$0.d"
 head -c 25000000 /dev/urandom >data; tar cf layer.tar data
@@ -110,6 +112,7 @@ impl Scene<'_> {
         let script = SCRIPTS.iter().find(|(of, _)| *of == kind);
         let script = script.map(|(_, script)| match kind {
             Kind::HogMemory if with_low => SLOW_MEMORY,
+            Kind::HogEmptyDir if with_low => SLOW_DISK,
             _ => *script,
         });
         if script.is_some() {

@@ -2,12 +2,13 @@
 //! of storage (docs/eviction.md).
 //!
 //! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the answer to a
-//! memory leak. `rules`, `trend`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure` and `notifier` read
+//! memory leak. `rules`, `trend`, `growth`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure` and `notifier` read
 //! the kernel.
 //!
 //! Upstream: `pkg/kubelet/eviction`.
 
 mod evict;
+mod growth;
 mod limits;
 mod manager;
 mod measure;

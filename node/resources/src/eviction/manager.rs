@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::evict::{Eviction, Evictor, HARD_GRACE_PERIOD};
+use super::growth::Growth;
 use super::measure::Storage;
 use super::notifier::Notifier;
 use super::observe::Observer;
 use super::rank::Candidate;
 use super::rules::{Kind, Rules, Shortage};
-use super::trend::{Interval, MAX_INTERVAL, MIN_INTERVAL, Trend};
+use super::trend::{Interval, MAX_INTERVAL, MIN_INTERVAL};
 use super::{Conditions, Pressure, limits, measure, metrics, rank};
 
 /// How long an evicted pod may take beyond its grace period before the next is chosen, as for the kubelet.
@@ -52,6 +53,8 @@ struct Loop {
     /// The free bytes of the node's disk at the last look.
     disk_free: u64,
     collection: Option<JoinHandle<()>>,
+    /// The uids of evicted pods whose cleanup could not be awaited. They are not chosen again during this shortage.
+    not_awaited: BTreeSet<String>,
 }
 
 impl Manager {
@@ -67,6 +70,7 @@ impl Manager {
             gave_up: BTreeMap::new(),
             disk_free: 0,
             collection: None,
+            not_awaited: BTreeSet::new(),
         };
         let notifier = match pressure {
             Pressure::Memory => this.notifier().await,
@@ -82,9 +86,11 @@ impl Manager {
                 gave_up.is_none_or(|at| at.elapsed() >= MAX_INTERVAL)
             };
             let shortage = this.rules.shortages().find(is_new);
-            match shortage {
-                Some(shortage) => this.reclaim(shortage).await,
-                None => wait(this.rules.interval(), notifier.as_ref()).await,
+            if let Some(shortage) = shortage {
+                this.reclaim(shortage).await;
+            } else {
+                this.not_awaited.clear();
+                wait(this.rules.interval(), notifier.as_ref()).await;
             }
         }
     }
@@ -200,7 +206,7 @@ impl Loop {
                 collector.delete_unused_images().await;
             }));
         }
-        let (mut written, mut first) = (Trend::default(), None);
+        let mut growth = Growth::default();
         let mut deadline = Instant::now() + GC_TIMEOUT;
         let mut available = self.rules.shortage_of(signal).map_or(0, |s| s.available);
         while Instant::now() < deadline {
@@ -216,23 +222,40 @@ impl Loop {
                 deadline = if frees { quiet } else { deadline.min(quiet) };
             }
             available = shortage.available;
-            if shortage.is_urgent
-                && let Some(storage) = self.storage().await
-            {
-                let used: u64 = self.on_disk(signal, &storage).iter().map(|c| c.used).sum();
-                written.observe(Instant::now(), u64::MAX - used);
-                let grown = used.saturating_sub(*first.get_or_insert(used));
-                let left = shortage.available.saturating_sub(shortage.threshold / 2);
-                if grown >= rank::negligible(signal.resource()) && written.exhausts(left) {
-                    return;
-                }
+            if self.pods_fill_disk(signal, &mut growth, None).await {
+                return;
             }
         }
     }
 
+    /// Whether pods are about to fill the disk, and what the `evicted` one releases will not end the shortage.
+    async fn pods_fill_disk(
+        &self,
+        signal: Signal,
+        growth: &mut Growth,
+        evicted: Option<&Candidate>,
+    ) -> bool {
+        let remains = |s: &Shortage| {
+            s.is_urgent
+                && evicted.is_none_or(|one| s.available.saturating_add(one.used) < s.threshold)
+        };
+        if self.pressure == Pressure::Disk
+            && let Some(shortage) = self.rules.shortage_of(signal).filter(remains)
+            && let Some(mut storage) = self.storage().await
+        {
+            let evicted = evicted.map(|one| spec::uid(&one.pod));
+            storage.retain(|one| Some(spec::uid(&one.pod)) != evicted);
+            let used = self.on_disk(signal, &storage).iter().map(|c| c.used).sum();
+            return growth.is_too_fast(Instant::now(), used, &shortage);
+        }
+        false
+    }
+
     async fn storage(&self) -> Option<Vec<Storage>> {
         let evictor = &self.manager.evictor;
-        measure::storage(&evictor.deps, evictor.candidates()).await
+        let mut pods = evictor.candidates();
+        pods.retain(|pod| !self.not_awaited.contains(spec::uid(pod)));
+        measure::storage(&evictor.deps, pods).await
     }
 
     fn on_disk(&self, signal: Signal, storage: &[Storage]) -> Vec<Candidate> {
@@ -287,12 +310,14 @@ impl Loop {
     }
 
     /// Evicts a pod, and waits until what it used is free. If the shortage gets worse meanwhile, the pod gets less time.
+    /// The wait ends early if other pods would fill the disk during it.
     async fn evict(&mut self, signal: Signal, victim: &Candidate, eviction: Eviction) {
         let (evictor, pod) = (self.manager.evictor.clone(), &victim.pod);
         let own = Duration::from_secs(spec::grace_period_seconds(pod).unsigned_abs());
         let mut grace = eviction.grace_period.map_or(own, |most| most.min(own));
         let (started, mut is_killed) = (Instant::now(), false);
         let mut lowest = self.rules.shortage_of(signal).map_or(0, |s| s.available);
+        let mut growth = Growth::default();
         evictor.evict(pod, eviction);
         let mut reclaimed = evictor.pods.reclaimed(spec::uid(pod));
         while started.elapsed().saturating_sub(grace) < CLEANUP_TIMEOUT {
@@ -306,6 +331,10 @@ impl Loop {
             }
             if (&mut reclaimed).now_or_never().is_some() {
                 break;
+            }
+            if self.pods_fill_disk(signal, &mut growth, Some(victim)).await {
+                self.not_awaited.insert(spec::uid(pod).to_owned());
+                return;
             }
             sleep(self.rules.interval().latest.min(4 * MIN_INTERVAL)).await;
             lowest = self
@@ -321,7 +350,10 @@ impl Loop {
         loop {
             sleep(MIN_INTERVAL).await;
             let is_freed = self.recheck(signal).is_none_or(|s| s.available >= expected);
-            if is_freed || Instant::now() >= deadline {
+            if is_freed
+                || Instant::now() >= deadline
+                || self.pods_fill_disk(signal, &mut growth, Some(victim)).await
+            {
                 return;
             }
         }

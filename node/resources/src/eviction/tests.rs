@@ -9,6 +9,7 @@ use node_core::thresholds::{Resource, Signal, Supply, Thresholds};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use super::growth::Growth;
 use super::measure::{Files, Owner, Storage};
 use super::rank;
 use super::rank::Candidate;
@@ -298,4 +299,30 @@ fn each_limit_of_a_pod_is_enforced() {
     let in_memory = pod("p", json!({"volumes": volumes("Memory")}));
     assert!(limits::has_limit(&limited) && !limits::has_limit(&in_memory));
     assert_eq!(limits::exceeded(&storage(&in_memory, [9, 9, 9])), None);
+}
+
+#[test]
+fn only_pods_that_are_about_to_fill_the_disk_end_a_wait() {
+    // The pods' usage in MiB, second by second, and what is free of a threshold of 200 MiB.
+    for (usage, free, expected) in [
+        ([10, 30, 50], 150, true),
+        ([10, 30, 50], 190, false),
+        ([90, 10, 30], 50, true),
+        ([50, 50, 50], 1, false),
+        ([50, 30, 10], 1, false),
+    ] {
+        let shortage = Shortage {
+            signal: Signal::NodeFs,
+            kind: Kind::Hard,
+            threshold: 200 * MIB,
+            available: free * MIB,
+            is_urgent: true,
+        };
+        let (mut growth, mut now) = (Growth::default(), Instant::now());
+        let [.., found] = usage.map(|used: u64| {
+            now += Duration::from_secs(1);
+            growth.is_too_fast(now, used * MIB, &shortage)
+        });
+        assert_eq!(found, expected, "{usage:?}, {free} MiB free");
+    }
 }
