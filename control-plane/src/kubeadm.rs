@@ -23,12 +23,6 @@ pub async fn ensure(
     server_url: &str,
 ) -> Result<(), Status> {
     for (name, key, text) in config_maps(config, server_url) {
-        // A create passes admission even if the object exists, and a webhook's pod may be waiting for this master.
-        match client.get::<ConfigMap>(Some(NAMESPACE), name).await {
-            Ok(_) => continue,
-            Err(status) if !status.is_not_found() => return Err(status),
-            Err(_) => {}
-        }
         let object = ConfigMap {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),

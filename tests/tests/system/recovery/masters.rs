@@ -324,8 +324,15 @@ webhooks:
   sideEffects: None
   admissionReviewVersions: [v1]
 ";
-    cluster.kubectl()?.run_with("create -f -", webhook)?;
+    let kubectl = cluster.kubectl()?;
+    let settings = || kubectl.run("-n kube-system get configmap xebec-config -o jsonpath={.data}");
+    let services = || kubectl.run("-n kube-system get services -o name");
+    let before = settings()?;
+    contains(&services()?, "kube-dns")?;
+    kubectl.run_with("create -f -", webhook)?;
     cluster.stop()?;
+    // With this flag, the start must update `xebec-config` and delete `kube-dns`.
+    cluster.arguments.push("--disable=coredns".into());
     cluster.spawn()?;
     eventually("the second start is complete", WAIT_TIMEOUT, || {
         ensure!(
@@ -336,6 +343,9 @@ webhooks:
         );
         Ok(())
     })?;
-    ensure!(cluster.kubectl()?.run("create configmap a").is_err());
-    Ok(())
+    ensure!(kubectl.run("create configmap a").is_err());
+    eventually("the new setting is published", WAIT_TIMEOUT, || {
+        ensure!(settings()? != before && !services()?.contains("kube-dns"));
+        Ok(())
+    })
 }
