@@ -195,10 +195,10 @@ impl Scene<'_> {
         let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{reason}");
         let mut list = self.get(&path).await?;
         let events = list["items"].as_array_mut().context("items")?;
+        // An Event's name ends with the time of its first occurrence, in nanoseconds.
         events.sort_by_key(|event| {
-            text(&event["metadata"]["resourceVersion"])
-                .parse::<u64>()
-                .ok()
+            let name = text(&event["metadata"]["name"]);
+            u64::from_str_radix(name.rsplit('.').next()?, 16).ok()
         });
         let about = |event: &Json| {
             let count = event["count"].as_u64().unwrap_or(1);

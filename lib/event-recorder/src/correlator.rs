@@ -31,6 +31,8 @@ const BURST: u32 = 25;
 
 /// The hash of what the occurrences of one event have in common.
 pub(super) type SeriesId = u64;
+/// The hash of the object that an event is about.
+pub(super) type ObjectId = u64;
 
 #[derive(Clone, Copy)]
 pub(super) struct Series {
@@ -77,6 +79,11 @@ impl Correlator {
             pending: HashMap::default(),
             newest: Timestamp::UNIX_EPOCH,
         }
+    }
+
+    pub fn object_of(&self, Occurrence { regarding, .. }: &Occurrence) -> ObjectId {
+        self.hasher
+            .hash_one((&regarding.kind, &regarding.namespace, &regarding.name))
     }
 
     pub fn observe(&mut self, mut latest: Occurrence) -> Observed {

@@ -65,7 +65,7 @@ pub trait Sink: Send + Sync {
 pub struct Options {
     pub component: &'static str,
     pub host: Option<String>,
-    /// The number of writes in flight. With one, new Events are written in the order in which they occurred.
+    /// The number of writes in flight. The new Events of one object are written one by one, in the order in which they occurred.
     pub concurrency: usize,
     pub retry_delay: Duration,
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::correlator::{Correlator, Observed, SeriesId, Write};
+use crate::correlator::{Correlator, ObjectId, Observed, SeriesId, Write};
 use crate::{Occurrence, Options, Sink, WriteError};
 
 const TRIES: u32 = 12;
@@ -26,28 +26,32 @@ pub const DROP_REASONS: [&str; 3] = [QUEUE_FULL, REJECTED, UNAVAILABLE];
 struct Queue {
     correlator: Correlator,
     /// The pending series, by due time and order of arrival.
-    due: BTreeMap<(Instant, u64), SeriesId>,
+    due: BTreeMap<(Instant, u64), (ObjectId, SeriesId)>,
     arrivals: u64,
     is_closed: bool,
 }
 
 enum Next {
-    Write(SeriesId, Box<Write>),
+    Write(ObjectId, Box<Write>),
     Wait(Option<Instant>),
     End,
 }
 
 impl Queue {
-    /// A series has one write in flight at most.
-    fn next(&mut self, in_flight: &HashSet<SeriesId>) -> Next {
+    /// An object has one write in flight at most, which keeps its Events in order.
+    fn next(&mut self, in_flight: &HashSet<ObjectId>) -> Next {
         while !self.is_closed {
-            let first = self.due.iter().find(|(_, id)| !in_flight.contains(*id));
-            let Some((&key, &id)) = first.filter(|(key, _)| key.0 <= Instant::now()) else {
+            let first = self
+                .due
+                .iter()
+                .find(|(_, (object, _))| !in_flight.contains(object));
+            let Some((&key, &(object, id))) = first.filter(|(key, _)| key.0 <= Instant::now())
+            else {
                 return Next::Wait(first.map(|(key, _)| key.0));
             };
             self.due.remove(&key);
             if let Some(write) = self.correlator.take(id) {
-                return Next::Write(id, write);
+                return Next::Write(object, write);
             }
         }
         Next::End
@@ -80,12 +84,13 @@ impl Writer {
 
     pub(crate) fn observe(&self, occurrence: Occurrence) {
         let queue = &mut *self.queue.lock();
+        let object = queue.correlator.object_of(&occurrence);
         match queue.correlator.observe(occurrence) {
             Observed::WriteAfter(id, delay) => {
                 queue.arrivals += 1;
                 queue
                     .due
-                    .insert((Instant::now() + delay, queue.arrivals), id);
+                    .insert((Instant::now() + delay, queue.arrivals), (object, id));
                 self.changed.notify_one();
             }
             Observed::Counted => {}
@@ -197,6 +202,7 @@ impl Writer {
 mod tests {
     use std::time::Duration;
 
+    use k8s_openapi::api::core::v1::ObjectReference;
     use k8s_openapi::jiff::Timestamp;
     use serde_json::Value;
 
@@ -217,6 +223,7 @@ mod tests {
                     message: "no master".into(),
                 });
             }
+            sleep(Duration::from_secs(1)).await;
             self.created.lock().push(format!(
                 "{} {}",
                 event.reason.as_ref().unwrap(),
@@ -237,24 +244,31 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_restart_is_reported_after_many_warnings_and_an_outage() {
+    /// What is created of these objects' reasons within `seconds`. The API is down at first, and then takes a second for each write.
+    async fn created(
+        occurrences: &[(&str, &str)],
+        outage_seconds: u64,
+        seconds: f32,
+    ) -> Vec<String> {
         let created = Arc::default();
         let api = Api {
-            returns_at: Instant::now() + Duration::from_secs(60),
+            returns_at: Instant::now() + Duration::from_secs(outage_seconds),
             created: Arc::clone(&created),
         };
         let options = Options {
             component: "kubelet",
             host: None,
-            concurrency: 1,
+            concurrency: 2,
             retry_delay: Duration::from_secs(10),
         };
         let (recorder, writer) = Recorder::new(Box::new(api), options);
         tokio::spawn(writer.run());
-        for reason in ["Unhealthy"; 100].into_iter().chain(["Killing", "Started"]) {
+        for &(name, reason) in occurrences {
             recorder.record(Occurrence {
-                regarding: Default::default(),
+                regarding: ObjectReference {
+                    name: Some(name.into()),
+                    ..Default::default()
+                },
                 event_type: EventType::Normal,
                 reason: reason.into(),
                 message: String::new(),
@@ -262,7 +276,26 @@ mod tests {
                 at: Timestamp::now(),
             });
         }
-        sleep(Duration::from_secs(70)).await;
-        assert_eq!(*created.lock(), ["Unhealthy 100", "Killing 1", "Started 1"]);
+        sleep(Duration::from_secs_f32(seconds)).await;
+        created.lock().clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restart_is_reported_after_many_warnings_and_an_outage() {
+        let mut occurrences = vec![("a", "Unhealthy"); 100];
+        occurrences.extend([("a", "Killing"), ("a", "Started")]);
+        assert_eq!(
+            created(&occurrences, 60, 70.0).await,
+            ["Unhealthy 100", "Killing 1", "Started 1"]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_event_waits_for_those_of_its_own_object_only() {
+        let occurrences = [("a", "Pulled"), ("a", "Started"), ("b", "Pulled")];
+        assert_eq!(
+            created(&occurrences, 0, 1.5).await,
+            ["Pulled 1", "Pulled 1"]
+        );
     }
 }

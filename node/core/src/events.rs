@@ -19,6 +19,8 @@ use crate::{api, spec};
 
 /// The delay between two tries to write an Event, as the kubelet's.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Each write waits for a round trip and a master's disk. One at a time, Events fall far behind the statuses when many pods change.
+const CONCURRENT_WRITES: usize = 8;
 
 /// Says things about objects of the API.
 #[derive(Clone)]
@@ -30,7 +32,7 @@ impl Recorder {
         let options = Options {
             component: "kubelet",
             host: Some(host.into()),
-            concurrency: 1,
+            concurrency: CONCURRENT_WRITES,
             retry_delay: RETRY_DELAY,
         };
         let (recorder, writer) = event_recorder::Recorder::new(Box::new(ApiSink(client)), options);
