@@ -166,7 +166,9 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         // RocksDB never changes such a file.
-        let is_table = from.extension().is_some_and(|end| end == "sst");
+        let is_table = from
+            .extension()
+            .is_some_and(|end| end == "sst" || end == "blob");
         // These only reserve space.
         let is_filler =
             from.ends_with("ballast") || from.extension().is_some_and(|end| end == "spare");

@@ -5,6 +5,8 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
+mod blobs;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -75,6 +77,7 @@ impl Engine {
         options.set_max_background_jobs(2);
         options.set_max_open_files(256);
         options.set_keep_log_file_num(2);
+        options.set_stats_dump_period_sec(0);
         options.set_max_total_wal_size(1);
         options.set_avoid_unnecessary_blocking_io(true);
         options.set_use_fsync(false);
@@ -90,7 +93,7 @@ impl Engine {
         let db = DB::open_cf_descriptors(&options, path, families).map_err(failed)?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
-        Ok(Self {
+        let engine = Self {
             db,
             write_options,
             damage: OnceLock::new(),
@@ -99,7 +102,9 @@ impl Engine {
                 path: path.to_owned(),
                 retired: AtomicBool::new(false),
             },
-        })
+        };
+        engine.verify_blob_files()?;
+        Ok(engine)
     }
 
     /// Opens the database as it was last flushed, and writes nothing.
@@ -201,24 +206,23 @@ impl Engine {
         }
     }
 
+    /// The sum of a numeric property.
+    fn property(&self, families: &[Family], name: &str) -> u64 {
+        let of = |family: &Family| self.db.property_int_value_cf(self.family(*family), name);
+        families.iter().flat_map(of).flatten().sum()
+    }
+
     /// Bytes on disk, and an estimate of the live bytes among them, each value counted once: that is what etcd's quota
     /// means. (`current` repeats the values that history has.)
     pub fn size(&self) -> (u64, u64) {
-        let sum = |families: &[Family], property: &str| -> u64 {
-            let values = families.iter().map(|family| {
-                let value = self
-                    .db
-                    .property_int_value_cf(self.family(*family), property);
-                value.ok().flatten().unwrap_or(0)
-            });
-            values.sum()
-        };
+        let sum = |families: &[Family], name: &str| self.property(families, name);
         let (memory, files, live) = (
             "rocksdb.cur-size-all-mem-tables",
             "rocksdb.total-sst-files-size",
             "rocksdb.estimate-live-data-size",
         );
-        let disk = sum(&Family::ALL, files) + sum(&Family::ALL, memory);
+        let blobs = sum(&Family::ALL, "rocksdb.total-blob-file-size");
+        let disk = blobs + sum(&Family::ALL, files) + sum(&Family::ALL, memory);
         let once = [Family::Kv, Family::Rev, Family::Leases, Family::Meta];
         (disk, (sum(&once, live) + sum(&once, memory)).min(disk))
     }
@@ -278,6 +282,7 @@ fn family_options(family: Family, cache: &Cache) -> Options {
         options.set_memtable_prefix_bloom_ratio(0.005);
     }
     options.set_block_based_table_factory(&table);
+    blobs::configure(family, &mut options);
     // What is young is merged again soon: only what has come further down is worth compressing.
     // Files of changes move down without a merge, but only between levels of the same compression.
     let old = DBCompressionType::Lz4;

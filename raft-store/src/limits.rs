@@ -143,6 +143,14 @@ pub const TOMBSTONE_WINDOW_ROWS: usize = 128;
 pub const TOMBSTONES_IN_WINDOW: usize = 64;
 /// … or this share of all its rows is.
 pub const TOMBSTONE_SHARE: f64 = 0.5;
+/// Values of at least this size are stored in blob files, bytes.
+pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
+/// Blob files are rewritten once their garbage exceeds their live values by this much, bytes.
+pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
+/// What compactions have removed is flushed once it amounts to this much, bytes.
+pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
+/// A step that removes this many changes is flushed whatever their size.
+pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// RocksDB write buffer per column family, bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 

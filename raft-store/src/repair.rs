@@ -35,8 +35,10 @@ pub fn restart_wanted() -> bool {
 /// Whether an error says that stored data is damaged. By its text: errors of RocksDB and openraft have nothing else.
 pub fn is_damage(error: &dyn Display) -> bool {
     let text = error.to_string();
-    let lost_file =
-        text.contains("No such file") && (text.contains(".sst") || text.contains("MANIFEST"));
+    let lost_file = text.contains("No such file")
+        && [".sst", ".blob", "MANIFEST"]
+            .iter()
+            .any(|name| text.contains(name));
     lost_file
         || [
             "Corruption",

@@ -1,6 +1,7 @@
 //! Background compaction: watches the compaction floor and removes unreadable revisions in small steps.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
@@ -12,9 +13,32 @@ use crate::fault;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::mvcc::compact::{self, Cleaned};
-use crate::mvcc::engine::{EngineError, WriteSet};
+use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
+
+/// Bytes of the changes that were removed since the last flush. A flush writes and syncs a dozen files, which is more than an
+/// idle cluster writes between two compactions.
+struct Unflushed(AtomicUsize);
+
+impl Unflushed {
+    fn is_due(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= limits::REMOVED_BYTES_PER_FLUSH
+    }
+
+    fn add(&self, view: &dyn Read, removals: &WriteSet) -> Result<(), EngineError> {
+        let rows = removals.family(Family::Rev);
+        if rows.len() >= limits::REMOVED_ROWS_PER_FLUSH {
+            self.0
+                .store(limits::REMOVED_BYTES_PER_FLUSH, Ordering::Relaxed);
+        }
+        for key in rows.keys().take_while(|_| !self.is_due()) {
+            let bytes = view.get(Family::Rev, key)?.map_or(0, |row| row.len());
+            self.0.fetch_add(bytes, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
 
 /// Cleans up behind the floor until the store stops; publishes its progress.
 pub async fn clean(
@@ -26,13 +50,16 @@ pub async fn clean(
     repairs: Arc<Repairs>,
     metrics: Metrics,
 ) {
+    // What the previous process left is not known.
+    let unflushed = Arc::new(Unflushed(limits::REMOVED_BYTES_PER_FLUSH.into()));
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
         let (view, quota, own_disk) = (view.clone(), quota.clone(), disk.clone());
+        let unflushed = unflushed.clone();
         let step = move || {
             own_disk.retry_blocking(FOR_STATE, || {
-                clean_and_flush(&view, target, &quota, &own_disk)
+                clean_and_flush(&view, target, &quota, &own_disk, &unflushed)
             })
         };
         match crate::threads::spawn_blocking(step).await {
@@ -58,8 +85,9 @@ fn clean_and_flush(
     floor: i64,
     quota: &Quota,
     disk: &Disk,
+    unflushed: &Unflushed,
 ) -> Result<(), EngineError> {
-    let removed = clean_to(view, floor)?;
+    let removed = clean_to(view, floor, unflushed)?;
     if removed {
         // The present view still sees what was removed, and while nobody writes it stays.
         renew(view)?;
@@ -71,13 +99,17 @@ fn clean_and_flush(
     let engine = view.load().snapshot.engine().clone();
     // Removed rows occupy space until files are merged, which files full of removals cause. All of them are merged where space
     // is scarce.
-    if removed {
+    if removed && unflushed.is_due() {
         engine.flush()?;
+        unflushed.0.store(0, Ordering::Relaxed);
     }
     if quota.is_scarce(engine.size().1) {
         engine.compact();
     }
-    Ok(())
+    engine.collect_blobs(|blobs| {
+        blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES
+            && disk.has_space_for(blobs.live + FOR_STATE.bytes)
+    })
 }
 
 /// Replaces the current view by one of the same state, if that still is the newest.
@@ -99,7 +131,11 @@ fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
 }
 
 /// Whether there was anything to do.
-fn clean_to(view: &ArcSwap<Applied>, floor: i64) -> Result<bool, EngineError> {
+fn clean_to(
+    view: &ArcSwap<Applied>,
+    floor: i64,
+    unflushed: &Unflushed,
+) -> Result<bool, EngineError> {
     let mut writes = WriteSet::default();
     let mut engine = view.load().snapshot.engine().clone();
     let mut at = Cleaned::load(&*engine)?;
@@ -119,6 +155,7 @@ fn clean_to(view: &ArcSwap<Applied>, floor: i64) -> Result<bool, EngineError> {
             limits::COMPACTION_STEP_REVISIONS,
             &mut writes,
         )?;
+        unflushed.add(&view.snapshot, &writes)?;
         fault::before_cleaning().map_err(|error| EngineError::Io(error.to_string()))?;
         engine.commit(&writes)?;
         writes.clear();

@@ -9,6 +9,7 @@ mod disaster;
 mod full_disk;
 mod harness;
 mod kill;
+mod large_values;
 mod metrics;
 mod one_member;
 mod quota;

@@ -1,0 +1,79 @@
+//! Large values are stored in blob files, which a merge of tables does not rewrite (ADR 0125).
+//!
+//! RocksDB deletes a blob file with its last live value. Its garbage collection would copy the oldest files at every merge,
+//! whether they hold garbage or not, so it is turned on only for one merge at a time.
+
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DBCompressionType, Options};
+
+use super::{Engine, failed};
+use crate::limits;
+use crate::mvcc::engine::{EngineError, Family};
+
+/// The families that hold values.
+const FAMILIES: [Family; 2] = [Family::Current, Family::Rev];
+
+pub(super) fn configure(family: Family, options: &mut Options) {
+    options.set_enable_blob_files(FAMILIES.contains(&family));
+    options.set_min_blob_size(limits::BLOB_BYTES);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_blob_gc_age_cutoff(1.0);
+}
+
+/// Bytes in the blob files of one family.
+#[derive(Clone, Copy, Debug)]
+pub struct BlobUsage {
+    pub live: u64,
+    pub garbage: u64,
+}
+
+impl Engine {
+    /// RocksDB checks only its tables when it opens. It would miss a lost or truncated blob file until a client reads from it.
+    pub(super) fn verify_blob_files(&self) -> Result<(), EngineError> {
+        let expected = || self.property(&FAMILIES, "rocksdb.live-blob-file-size");
+        let before = expected();
+        let path = &self.directory.path;
+        let files = std::fs::read_dir(path).map_err(|error| EngineError::Io(error.to_string()))?;
+        let blobs = files
+            .flatten()
+            .filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
+        let found: u64 = blobs
+            .flat_map(|file| file.metadata())
+            .map(|file| file.len())
+            .sum();
+        // A merge may have added or deleted files meanwhile.
+        if found < before && before == expected() {
+            let path = path.display();
+            return Err(EngineError::Io(format!(
+                "{path} is corrupted: its blob files have {found} of {before} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Copies the live values to new blob files, in each family for which that `is_due`.
+    pub fn collect_blobs(&self, is_due: impl Fn(BlobUsage) -> bool) -> Result<(), EngineError> {
+        for family in FAMILIES {
+            let total = self.property(&[family], "rocksdb.live-blob-file-size");
+            let garbage = self.property(&[family], "rocksdb.live-blob-file-garbage-size");
+            let live = total.saturating_sub(garbage);
+            if !is_due(BlobUsage { live, garbage }) {
+                continue;
+            }
+            let handle = self.family(family);
+            let collect = |on| {
+                self.db
+                    .set_options_cf(handle, &[("enable_blob_garbage_collection", on)])
+            };
+            let mut options = CompactOptions::default();
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+            let started = collect("true");
+            if started.is_ok() {
+                self.db
+                    .compact_range_cf_opt(handle, None::<&[u8]>, None::<&[u8]>, &options);
+            }
+            // An option takes effect even if it could not be saved.
+            started.and(collect("false")).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
