@@ -30,6 +30,7 @@ pub use text::{managed_fields_after_create, managed_fields_after_update};
 pub use track::update_managed_fields;
 pub use versions::{OtherVersion, Versions};
 
+use crate::lookup::same;
 use crate::schema::{Form, Schema, TypeId, decode};
 use crate::status::go_json;
 use managed::{Manager, Managers};
@@ -203,9 +204,9 @@ pub fn apply<T: ObjectType>(
         true => ConflictPolicy::All,
         false => ConflictPolicy::Only(&nothing),
     };
-    let mut applied = try_apply(writer, &old, config, managers.clone(), may_take);
+    let mut applied = try_apply(writer, &old, config, &managers, may_take);
     if writer.manager == "kubectl" {
-        applied = allow_last_applied(writer, &old, config, managers, applied);
+        applied = allow_last_applied(writer, &old, config, &managers, applied);
     }
     let (mut new, managers) = applied?;
     if writer.manager == "kubectl" {
@@ -242,19 +243,19 @@ fn try_apply(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
     config: &Value,
-    managers: Managers,
+    managers: &Managers,
     may_take: ConflictPolicy<'_>,
 ) -> Result<(Value, Managers), ApplyError> {
     let manager = Manager::new(writer.manager, true, writer.api_version, writer.subresource);
-    let (mut new, mut managers) =
-        Updater(writer).apply(live, config, managers, &manager, may_take)?;
+    let merge = || Updater(writer).apply(live, config, managers.clone(), &manager, may_take);
+    let (mut new, mut managers) = merge()?;
     strip(&mut managers, &manager);
-    let mut decoded = new.clone();
     // The merged object in the form of the live one says whether anything changed.
-    if writer.object_type.complete(&mut decoded) {
-        new = decoded;
+    if !writer.object_type.complete(&mut new) {
+        // The caller reports the error, and needs the object as it was for that.
+        new = merge()?.0;
     }
-    if new != *live
+    if !same(&new, live)
         && let Some(owned) = managers.get_mut(&manager)
     {
         owned.time = Some(writer.now.to_owned());
@@ -268,7 +269,7 @@ fn allow_last_applied(
     writer: &FieldManager<'_, impl ObjectType>,
     live: &Value,
     config: &Value,
-    managers: Managers,
+    managers: &Managers,
     applied: Result<(Value, Managers), ApplyError>,
 ) -> Result<(Value, Managers), ApplyError> {
     if !matches!(applied, Err(ApplyError::Conflicts(_))) {

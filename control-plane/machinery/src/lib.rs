@@ -52,7 +52,7 @@ pub use kind::{
     FieldRef, FieldSelectorErrors, Kind, KindConflict, KindTable, STORAGE_ROOT, SelectableField,
     Subresource, Text, Verb, Verbs, group_version, version_priority,
 };
-pub use lookup::{member, member_mut, same};
+pub use lookup::{any_value, member, member_mut, same, same_option};
 pub use meta::{
     NameOf, ObjectExt, ObjectMutExt, OwnerReference, PartialMeta, PartialObject, Str,
     TOTAL_ANNOTATION_SIZE_LIMIT, controller_of, parse_resource_version, validate_known_finalizers,

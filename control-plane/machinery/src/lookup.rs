@@ -55,6 +55,24 @@ pub fn same(one: &Value, other: &Value) -> bool {
     }
 }
 
+/// As [`same`], for values that may be absent, or be one and the same.
+pub fn same_option(one: Option<&Value>, other: Option<&Value>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) => std::ptr::eq(one, other) || same(one, other),
+        _ => one == other,
+    }
+}
+
+/// Whether the value, or any within it, passes the test.
+pub fn any_value(value: &Value, test: fn(&Value) -> bool) -> bool {
+    test(value)
+        || match value {
+            Value::Array(items) => items.iter().any(|item| any_value(item, test)),
+            Value::Object(map) => map.values().any(|item| any_value(item, test)),
+            _ => false,
+        }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -20,7 +20,9 @@ mod version;
 
 use std::collections::BTreeMap;
 
-use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote};
+use api_machinery::{
+    FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote, same_option,
+};
 use serde_json::{Value, json};
 
 use crate::props::Props;
@@ -95,26 +97,30 @@ pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
     }
     match patterns::check_sum(&Spec::new(object)) {
         Some(error) => errors.push(error),
-        None => validate(object, None, &Options::create(), errors),
+        None => {
+            Spec::new(object).validate(&Options::create(), errors);
+            validate_rest(object, None, errors);
+        }
     }
 }
 
 /// The same for a change. Rules that the old one broke already are not held against the new one.
 pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors) {
     let versions = ["spec", "versions"];
-    if object.field(&versions) != old.field(&versions)
+    if !same_option(object.field(&versions), old.field(&versions))
         && let Some(error) = patterns::check_sum(&Spec::new(object))
     {
         errors.push(error);
         return;
     }
-    let options = Options::update(object, old);
-    validate(object, Some(old), &options, errors);
+    if !same_option(object.get("spec"), old.get("spec")) {
+        Spec::new(object).validate(&Options::update(object, old), errors);
+    }
+    validate_rest(object, Some(old), errors);
 }
 
-fn validate(object: &Value, old: Option<&Value>, options: &Options, errors: &mut FieldErrors) {
-    let spec = Spec::new(object);
-    spec.validate(options, errors);
+/// The rules that need more than the new `spec`.
+fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     if let Some(old) = old {
         let established = crate::crd::has_condition(old, "Established");
         let fixed: &[&[&str]] = match established {

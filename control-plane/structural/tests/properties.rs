@@ -131,8 +131,13 @@ proptest! {
     #[test]
     fn nothing_panics_whatever_is_stored(schema in keywords(), spec in values()) {
         let object = crd(schema);
-        validate_crd(&object, &mut FieldErrors::new());
-        validate_crd_update(&object, &object, &mut FieldErrors::new());
+        let (mut created, mut updated) = (FieldErrors::new(), FieldErrors::new());
+        validate_crd(&object, &mut created);
+        let mut renamed = object.clone();
+        renamed["spec"]["names"]["shortNames"] = json!(["other"]);
+        validate_crd_update(&renamed, &object, &mut updated);
+        // This is why an update may skip an unchanged spec.
+        prop_assert!(updated.is_empty() || !created.is_empty());
         next_status(&object, [], Timestamp::UNIX_EPOCH);
         let crd = Crd::new(&object);
         openapi_v2(&crd, &object);

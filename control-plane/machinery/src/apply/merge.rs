@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use super::field_set::FieldSet;
 use super::path::PathElement;
 use super::shape::{Shape, TypeRef};
+use crate::lookup::member;
 
 /// The live object with everything that the configuration states; nothing is removed.
 ///
@@ -42,10 +43,11 @@ fn merge_values(
             let live = live.and_then(Value::as_object).unwrap_or(&nothing);
             let config = config.and_then(Value::as_object).unwrap_or(&nothing);
             if !live.is_empty() || !config.is_empty() {
-                let mut out = Map::new();
-                let added = config.keys().filter(|key| !live.contains_key(*key));
+                let mut out = Map::with_capacity(live.len().max(config.len()));
+                let added = config.keys().filter(|key| member(live, key).is_none());
                 for key in live.keys().chain(added) {
-                    let merged = merge_values(node.entry(key), live.get(key), config.get(key))?;
+                    let merged =
+                        merge_values(node.entry(key), member(live, key), member(config, key))?;
                     if let Some(value) = merged {
                         out.insert(key.clone(), value);
                     }

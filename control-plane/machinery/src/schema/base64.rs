@@ -5,7 +5,18 @@
 /// The position of the first byte that is not base64, as Go's decoder reports it; otherwise whether the text holds
 /// line breaks, which the decoder skips and the encoder would not write.
 pub(super) fn check(text: &str) -> Result<bool, usize> {
-    let bytes = text.as_bytes();
+    // Without a branch for each byte, so that the compiler uses vector instructions.
+    let is_digit = |byte: u8| {
+        ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte.wrapping_sub(b'/') < 11) | (byte == b'+')
+    };
+    let blocks = text.as_bytes().as_chunks::<64>().0.iter();
+    let plain =
+        blocks.take_while(|block| block.iter().fold(true, |all, byte| all & is_digit(*byte)));
+    let skipped = plain.count() * 64;
+    check_each(&text.as_bytes()[skipped..]).map_err(|at| skipped + at)
+}
+
+fn check_each(bytes: &[u8]) -> Result<bool, usize> {
     let mut breaks = false;
     let mut count = 0usize;
     let mut padding = 0usize;
@@ -27,7 +38,7 @@ pub(super) fn check(text: &str) -> Result<bool, usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::check;
+    use super::{check, check_each};
 
     #[test]
     fn positions() {
@@ -43,6 +54,18 @@ mod tests {
             ("=", Err(0)),
         ] {
             assert_eq!(check(text), expect, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn blocks_are_checked_like_single_bytes() {
+        for other in '\0'..='\u{ff}' {
+            for before in 0..132 {
+                for after in [0, 1, 2, 3, 64, 65] {
+                    let text = format!("{}{other}{}", "A".repeat(before), "z".repeat(after));
+                    assert_eq!(check(&text), check_each(text.as_bytes()), "{text:?}");
+                }
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a change of a CRD need not satisfy, because the old one did not either.
 
-use api_machinery::{FieldErrors, FieldPath, ObjectExt};
+use api_machinery::{FieldErrors, FieldPath, ObjectExt, same_option};
 use serde_json::Value;
 
 use super::spec::{Spec, has_all_schemas};
@@ -89,7 +89,7 @@ impl Options {
             let Some(old) = versions.iter().find(|old| old.text(&["name"]) == name) else {
                 continue;
             };
-            if version.get("schema") == old.get("schema") {
+            if same_option(version.get("schema"), old.get("schema")) {
                 self.unchanged.push(name.to_owned());
             }
             let selectable = Props(old).list("selectableFields");

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use api_machinery::{
     FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
+    same_option,
 };
 use serde_json::Value;
 
@@ -47,7 +48,7 @@ impl<'v> Spec<'v> {
             let first = versions.first().and_then(|version| version.shared[index]);
             if versions
                 .iter()
-                .all(|version| version.shared[index] == first)
+                .all(|version| same_option(version.shared[index], first))
             {
                 top.shared[index] = first;
                 versions
