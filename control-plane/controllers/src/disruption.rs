@@ -23,7 +23,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::{Error, Outcome};
 use crate::resources::discover;
-use crate::support::{Meta, Selector, Selectors, controller_of, resolve};
+use crate::support::{
+    Batcher, LONG_BATCH, Meta, Selector, Selectors, controller_of, is_ready, resolve,
+};
 use budget::Expected;
 pub(crate) use stale::start as start_stale;
 
@@ -31,20 +33,21 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let budgets = context.informer::<PodDisruptionBudget>();
     let selectors = Selectors::new(context, selector);
     enqueue_on_change(&budgets, queue);
-    let keys = queue.clone();
-    let enqueue: Enqueue = Arc::new(move |namespace, labels| {
-        for budget in selectors.candidates(namespace, labels) {
-            if selector(&budget).is_ok_and(|selector| selector.matches(labels)) {
-                keys.add(ObjectKey::of(budget.as_ref()));
-            }
-        }
-    });
+    let (keys, batcher) = (queue.clone(), Batcher::new(context, queue, LONG_BATCH));
+    let enqueue = to_budgets(selectors.clone(), move |key| keys.add(key));
+    let batch = to_budgets(selectors, move |key| batcher.add(key));
     on_scale::<ReplicaSet>(context, enqueue.clone());
     on_scale::<Deployment>(context, enqueue.clone());
     on_scale::<StatefulSet>(context, enqueue.clone());
     on_scale::<ReplicationController>(context, enqueue.clone());
     context.informer::<Pod>().on_change(move |change| {
         let pod = change.object();
+        // The loss of a healthy pod must stop evictions at once.
+        let was_ready = match change {
+            Change::Applied { old, .. } => old.as_deref().is_some_and(is_ready),
+            Change::Deleted(old) => is_ready(old),
+        };
+        let enqueue = if was_ready { &enqueue } else { &batch };
         enqueue(pod.namespace(), pod.labels());
         if let Change::Applied { old: Some(old), .. } = change
             && old.labels() != pod.labels()
@@ -62,6 +65,19 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 
 /// Puts the budgets into the queue that select a pod with this namespace and these labels.
 type Enqueue = Arc<dyn Fn(&str, &BTreeMap<String, String>) + Send + Sync>;
+
+fn to_budgets(
+    selectors: Selectors<PodDisruptionBudget>,
+    add: impl Fn(ObjectKey) + Send + Sync + 'static,
+) -> Enqueue {
+    Arc::new(move |namespace, labels| {
+        for budget in selectors.candidates(namespace, labels) {
+            if selector(&budget).is_ok_and(|selector| selector.matches(labels)) {
+                add(ObjectKey::of(budget.as_ref()));
+            }
+        }
+    })
+}
 
 /// A changed generation may be a changed number of replicas: the budgets of the owner's pods are looked at again.
 fn on_scale<K: Kind>(context: &Context, enqueue: Enqueue) {

@@ -24,9 +24,10 @@ const NAME: &str = "default";
 /// Annotations of a token's Secret: whose token it is.
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 
 fn is_account_token(secret: &Secret) -> bool {
-    secret.type_.as_deref() == Some("kubernetes.io/service-account-token")
+    secret.type_.as_deref() == Some(TOKEN_TYPE)
 }
 
 /// Keys are those of namespaces.

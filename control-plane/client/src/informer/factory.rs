@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use health::Health;
+use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -17,8 +18,10 @@ use crate::panics::Panics;
 
 const FIX: &str = "it is retried automatically; if this lasts, report the bug with the log";
 
-/// A kind, and the one name that its objects must have, if any.
-type Subject = (TypeId, Option<&'static str>);
+/// The path of an immutable field, and the value that an informer's objects have there.
+pub(super) type Filter = (&'static [&'static str], &'static str);
+
+type Subject = (TypeId, Option<Filter>);
 
 /// All shared informers of the process: one per kind, started when first asked for.
 #[derive(Clone)]
@@ -55,10 +58,15 @@ impl Informers {
 
     /// Only the objects of that name, in all namespaces: the others are neither parsed nor kept.
     pub fn named<K: Kind>(&self, name: &'static str) -> Informer<K> {
-        self.start(Some(name))
+        self.start(Some((&["metadata", "name"], name)))
     }
 
-    fn start<K: Kind>(&self, only: Option<&'static str>) -> Informer<K> {
+    /// Only the Secrets of that type.
+    pub fn secrets(&self, secret_type: &'static str) -> Informer<Secret> {
+        self.start(Some((&["type"], secret_type)))
+    }
+
+    fn start<K: Kind>(&self, only: Option<Filter>) -> Informer<K> {
         let mut started = self.started.lock();
         let informer = started.entry((TypeId::of::<K>(), only)).or_insert_with(|| {
             let informer = Informer::<K>::new(self.panics.clone());

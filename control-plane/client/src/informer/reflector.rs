@@ -12,6 +12,7 @@ use futures::StreamExt;
 use health::Check;
 use tokio_util::sync::CancellationToken;
 
+use super::factory::Filter;
 use super::store::{AnyArc, Entry};
 use super::{Callback, Change, Informer, ObjectKey, PARSED_ON_DEMAND};
 use crate::backend::{Backend, RawEvent};
@@ -26,12 +27,7 @@ const FIRST_TURN: usize = 64;
 
 impl<K: Kind> Informer<K> {
     /// Runs until it is aborted.
-    pub(super) async fn run(
-        self,
-        backend: Arc<dyn Backend>,
-        only: Option<&'static str>,
-        check: Check,
-    ) {
+    pub(super) async fn run(self, backend: Arc<dyn Backend>, only: Option<Filter>, check: Check) {
         let _end = ClearCallbacksOnDrop(self.clone());
         let watch = || self.clone().watch(backend.clone(), only);
         let expire = async {
@@ -43,11 +39,7 @@ impl<K: Kind> Informer<K> {
         tokio::join!(check.supervise(CancellationToken::new(), watch), expire);
     }
 
-    async fn watch(
-        self,
-        backend: Arc<dyn Backend>,
-        only: Option<&'static str>,
-    ) -> Result<(), Status> {
+    async fn watch(self, backend: Arc<dyn Backend>, only: Option<Filter>) -> Result<(), Status> {
         let mut stream = backend.watch(K::GROUP, K::URL_PATH_SEGMENT)?;
         // Keys that a restarted stream has not confirmed yet.
         let mut unconfirmed = self.store().keys();
@@ -55,7 +47,7 @@ impl<K: Kind> Informer<K> {
         while let Some(event) = stream.next().await {
             match event {
                 RawEvent::Applied { json } | RawEvent::Deleted { json }
-                    if only.is_some() && scan::metadata_text(&json, "name").as_deref() != only => {}
+                    if only.is_some_and(|filter| !matches(&json, filter)) => {}
                 RawEvent::Applied { json } => {
                     if let Some(key) = self.apply(json) {
                         unconfirmed.remove(&key);
@@ -147,6 +139,10 @@ impl<K: Kind> Informer<K> {
         }
         self.0.panics.record(K::KIND, key, outcome);
     }
+}
+
+fn matches(json: &[u8], (path, value): Filter) -> bool {
+    scan::find(json, path).and_then(scan::text).as_deref() == Some(value)
 }
 
 /// Forgets the callbacks when the stream ends: they hold those whom they serve, and these hold informers, so that neither

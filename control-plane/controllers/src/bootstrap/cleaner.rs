@@ -6,13 +6,13 @@ use api_client::{DeleteOptions, Informer, ObjectKey, is_conflict, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Secret;
 
-use super::{Expiry, expiry, is_token};
+use super::{Expiry, TOKEN_TYPE, expiry, is_token};
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 
 /// Keys are those of tokens' Secrets.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let secrets = context.informer::<Secret>();
+    let secrets = context.informers.secrets(TOKEN_TYPE);
     let keys = queue.clone();
     secrets.on_change(move |change| {
         if is_token(change.object()) {

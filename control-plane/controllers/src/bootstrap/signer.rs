@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::jiff::Timestamp;
 
-use super::{TOKEN_NAMESPACE, data, has_expired, is_token};
+use super::{TOKEN_NAMESPACE, TOKEN_TYPE, data, has_expired, is_token};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
@@ -25,7 +25,7 @@ const TOKEN_NAME_PREFIX: &str = "bootstrap-token-";
 
 /// There is one key only: the ConfigMap's.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let secrets = context.informer::<Secret>();
+    let secrets = context.informers.secrets(TOKEN_TYPE);
     let config_maps = context.informers.named::<ConfigMap>(NAME);
     let keys = queue.clone();
     secrets.on_change(move |change| {

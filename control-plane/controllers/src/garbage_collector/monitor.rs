@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::graph::{Graph, Identity};
 use super::uid_key;
@@ -26,6 +26,8 @@ const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
 /// Discovery may lag behind a change, so it is read again after this time, which doubles up to the resync period.
 const FIRST_RESYNC: Duration = Duration::from_secs(1);
 const RESYNC: Duration = Duration::from_secs(30);
+/// Discovery is read at most this often: an operator installs dozens of CRDs at once.
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a new watch is waited for, as upstream does: one API that hangs must not stop all collection.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Deleted CRDs that are remembered.
@@ -120,8 +122,12 @@ fn discoveries(client: Client, changed: Arc<Notify>) -> impl Stream<Item = Disco
         let (client, changed) = (client.clone(), changed.clone());
         async move {
             loop {
+                let last = Instant::now();
                 wait = match timeout(wait, changed.notified()).await {
-                    Ok(()) => FIRST_RESYNC,
+                    Ok(()) => {
+                        sleep_until(last + DISCOVERY_INTERVAL).await;
+                        FIRST_RESYNC
+                    }
                     Err(_) => (wait * 2).clamp(FIRST_RESYNC, RESYNC),
                 };
                 match discover(&client).await {

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 
-use super::{ACCOUNT_NAME, ACCOUNT_UID, is_account_token};
+use super::{ACCOUNT_NAME, ACCOUNT_UID, TOKEN_TYPE, is_account_token};
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
@@ -22,7 +22,7 @@ const NAMESPACE: &str = "namespace";
 const TOKEN: &str = "token";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let secrets = context.informer::<Secret>();
+    let secrets = context.informers.secrets(TOKEN_TYPE);
     let accounts = context.informer::<ServiceAccount>();
     secrets.add_index(BY_ACCOUNT, |secret| {
         let account = secret

@@ -12,7 +12,7 @@ use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{SignedDuration, Timestamp, ToSpan};
 use serde_json::{Value, json};
 
-use super::{ACCOUNT_NAME, ACCOUNT_UID, is_account_token};
+use super::{ACCOUNT_NAME, ACCOUNT_UID, TOKEN_TYPE, is_account_token};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
 use crate::support::Meta;
@@ -34,7 +34,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(UnusedTokens {
         context: context.clone(),
         queue: queue.clone(),
-        secrets: context.informer(),
+        secrets: context.informers.secrets(TOKEN_TYPE),
         accounts: context.informer(),
         pods: context.informer(),
     })

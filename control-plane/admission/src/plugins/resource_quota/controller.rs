@@ -27,9 +27,9 @@ const RESYNC: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(1);
 /// Events that are taken together.
 const BATCH: usize = 65_536;
-/// After a recount of more than this, the next waits three times as long as it took, up to a limit: a large namespace is not
-/// counted again for each pod that goes.
-const QUICK_RECOUNT: Duration = Duration::from_millis(10);
+/// After a recount, the next waits this many times as long as it took, up to a limit: a namespace is not counted again for each
+/// pod that goes. No write is refused because of the wait, since admission recounts first.
+const RECOUNT_PAUSE_FACTOR: u32 = 10;
 const RECOUNT_PAUSE_LIMIT: Duration = Duration::from_secs(5);
 
 /// By group and plural: the namespaces in which something may have been freed.
@@ -82,9 +82,7 @@ pub async fn run_quota_controller(
                 missed.insert(quota.namespace().to_owned());
             }
         }
-        if started.elapsed() > QUICK_RECOUNT {
-            tokio::time::sleep(RECOUNT_PAUSE_LIMIT.min(3 * started.elapsed())).await;
-        }
+        tokio::time::sleep(RECOUNT_PAUSE_LIMIT.min(RECOUNT_PAUSE_FACTOR * started.elapsed())).await;
     }
 }
 
