@@ -121,24 +121,28 @@ struct Feed {
 }
 
 impl Feed {
-    async fn step(self) -> Option<(Vec<RawEvent>, Self)> {
+    /// The events are made one by one: the JSON of all packed objects may not fit into memory.
+    async fn step(self) -> Option<(impl Iterator<Item = RawEvent> + Send, Self)> {
         let Self {
             caches,
             cache,
             watch,
         } = self;
-        let mut events = Vec::new();
+        let mut restarted = None;
         let mut watch = match watch {
             Some(mut watch) => match std::future::poll_fn(|cx| watch.poll_more(cx)).await {
                 true => watch,
                 false => {
-                    events.push(RawEvent::Restarted);
+                    restarted = Some(RawEvent::Restarted);
                     everything(&caches, &cache).await?
                 }
             },
             None => everything(&caches, &cache).await?,
         };
-        events.extend(std::iter::from_fn(|| watch.next_change()).filter_map(raw));
+        let changes: Vec<_> = std::iter::from_fn(|| watch.next_change()).collect();
+        let events = restarted
+            .into_iter()
+            .chain(changes.into_iter().filter_map(raw));
         let watch = Some(watch);
         Some((
             events,
@@ -161,7 +165,7 @@ fn raw(change: Change) -> Option<RawEvent> {
     let (event, event_type) = match change {
         Change::Exists(object) => {
             return Some(RawEvent::Applied {
-                json: object.json.clone(),
+                json: object.json().into_owned(),
             });
         }
         Change::Complete(_) => return Some(RawEvent::Synced),

@@ -56,7 +56,7 @@ pub(crate) fn cached(
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
         return protobuf::object(StatusCode::OK, cx.accepted.shape, &stored.protobuf());
     }
-    object(cx, resource, StatusCode::OK, stored.json.clone())
+    object(cx, resource, StatusCode::OK, stored.json().into_owned())
 }
 
 /// An object, in the stored version, as a response.
@@ -167,7 +167,7 @@ pub(crate) async fn list(
     let Some(serializer) = Serializer::of(cx.accepted.format, cx.query.pretty) else {
         return protobuf::list(heavy, cx, resource, meta, objects).await;
     };
-    let bytes: usize = objects.iter().map(|o| o.json.len()).sum();
+    let bytes: usize = objects.iter().map(|o| o.json_len()).sum();
     let mut pieces = ListPieces::new(cx, serializer, resource, meta, objects)?;
     let body = match bytes < SMALL_BYTES {
         true => ResponseBody::Bytes(pieces.try_fold(Vec::new(), joined)?.into()),

@@ -8,7 +8,7 @@ mod repeated;
 use std::cell::Cell;
 use std::fmt;
 
-use api_machinery::StrictError;
+use api_machinery::{StrictError, any_value, parse_json};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use serde_saphyr::Options;
@@ -32,6 +32,20 @@ pub enum YamlError {
 /// What the parser says.
 pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
     let text = std::str::from_utf8(body)?;
+    parse_as_json(text).map_or_else(|| parse_as_yaml(text), |value| Ok((value, None)))
+}
+
+/// Programs send their applies as JSON, whose parser is several times faster. The two treat floats and repeated keys differently.
+fn parse_as_json(text: &str) -> Option<Value> {
+    let parsed = text
+        .starts_with('{')
+        .then(|| parse_json(text.as_bytes()))?
+        .ok()?;
+    (parsed.duplicates.is_empty() && !any_value(&parsed.value, Value::is_f64))
+        .then_some(parsed.value)
+}
+
+fn parse_as_yaml(text: &str) -> Result<(Value, Option<StrictError>), YamlError> {
     let error = match read(text, options(DuplicateKeyPolicy::Error)) {
         Ok(value) => return Ok((value, None)),
         Err(error) => error,
@@ -156,6 +170,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
@@ -228,5 +243,35 @@ mod tests {
             nested += &format!("l{level}: &l{level} {list}\n");
         }
         assert!(parse(nested.as_bytes()).is_err());
+    }
+
+    /// With repeated keys, and strings that would mean something else without their quotes.
+    fn json_text() -> impl Strategy<Value = String> {
+        let string =
+            || r#""(a|b|<<|null|~|yes|010|\.inf|\*a|[ :#é😀]{0,3}|\\[nt/"\\]|\\u00[0-9a-f]{2})""#;
+        let scalar = r"null|true|-?(0|[1-9][0-9]{0,20})(\.[05]|e2)?";
+        let object = move |values: BoxedStrategy<String>| {
+            let member = (string(), " ?", values)
+                .prop_map(|(key, space, value)| format!("{key}:{space}{value}"));
+            prop::collection::vec(member, 0..4)
+                .prop_map(|members| format!("{{{}}}", members.join(",")))
+        };
+        let values = prop_oneof![string(), scalar].prop_recursive(3, 12, 3, move |inner| {
+            let list = prop::collection::vec(inner.clone(), 0..3)
+                .prop_map(|items| format!("[{}]", items.join(",\n ")));
+            prop_oneof![list, object(inner)]
+        });
+        object(values.boxed())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2000))]
+
+        #[test]
+        fn both_parsers_read_json_alike(text in json_text()) {
+            if let Some(value) = parse_as_json(&text) {
+                prop_assert_eq!(parse_as_yaml(&text).ok(), Some((value, None)));
+            }
+        }
     }
 }

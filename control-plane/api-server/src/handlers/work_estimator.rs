@@ -104,7 +104,7 @@ pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {
         }
         _ => {
             let key = resource.key(&info.namespace, &info.name);
-            cache.get(&key).is_some_and(|o| o.json.len() >= HEAVY_BYTES)
+            cache.get(&key).is_some_and(|o| o.json_len() >= HEAVY_BYTES)
         }
     }
 }

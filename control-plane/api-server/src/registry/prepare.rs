@@ -219,7 +219,8 @@ fn differs(resource: &Resource, object: &Value, old: &Value) -> bool {
         _ => true,
     };
     let keys = new.keys().chain(old.keys()).filter(own);
-    keys.into_iter().any(|key| new.get(key) != old.get(key))
+    keys.into_iter()
+        .any(|key| !api_machinery::same_option(new.get(key), old.get(key)))
 }
 
 /// Comes before the kind's validation, whose work the limits bound too.

@@ -48,7 +48,7 @@ impl CacheReader {
         cache
             .all(&Scope::in_namespace(namespace.unwrap_or_default()))
             .iter()
-            .filter(|object| json.find(&object.json).is_some())
+            .filter(|object| json.find(&object.json()).is_some())
             .map(|object| self.parsed(group, plural, object))
             .collect()
     }
@@ -100,7 +100,7 @@ impl ObjectReader for CacheReader {
         };
         let mut pods = cache.on_node(&Keys::in_namespace(namespace), node);
         let hint = memchr::memmem::Finder::new(hint);
-        pods.sort_by_cached_key(|pod| hint.find(&pod.json).is_none());
+        pods.sort_by_cached_key(|pod| hint.find(&pod.json()).is_none());
         // Not kept: when all nodes start, that would be every pod.
         pods.iter()
             .any(|pod| test(&pod.parse_without_managed_fields()))

@@ -13,6 +13,7 @@ mod in_use;
 mod kind_cache;
 mod object;
 mod objects;
+mod packed;
 mod parsed;
 mod stored;
 mod type_meta;

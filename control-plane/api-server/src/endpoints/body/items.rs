@@ -28,6 +28,13 @@ pub(super) enum Item<'o> {
 }
 
 impl<'o> Item<'o> {
+    fn json(object: &'o CachedObject, from: usize) -> Self {
+        match object.json() {
+            Cow::Borrowed(json) => Self::Kept(&json[from..], json),
+            Cow::Owned(json) => Self::New(json.slice(from..)),
+        }
+    }
+
     fn of(object: Cow<'o, ProtobufObject>, part: fn(&ProtobufObject) -> &[u8]) -> Self {
         match object {
             Cow::Borrowed(object) => Self::Kept(part(object), object.bytes()),
@@ -55,8 +62,8 @@ impl Items {
     /// An object as an item. Empty for one that cannot be shown in this form: it is left out.
     pub(super) fn of(self, object: &CachedObject) -> Item<'_> {
         match self {
-            Self::Json => Item::Kept(&object.json, &object.json),
-            Self::UntypedJson => Item::Kept(object.untyped(), &object.json),
+            Self::Json => Item::json(object, 0),
+            Self::UntypedJson => Item::json(object, object.untyped_at()),
             Self::Protobuf => Item::of(object.protobuf(), ProtobufObject::message),
             Self::ProtobufMetadata => Item::of(object.protobuf(), ProtobufObject::metadata),
         }
@@ -64,8 +71,8 @@ impl Items {
 
     fn length_of(self, object: &CachedObject) -> usize {
         match self {
-            Self::Json => object.json.len(),
-            Self::UntypedJson => 1 + object.untyped().len(),
+            Self::Json => object.json_len(),
+            Self::UntypedJson => 1 + object.json_len() - object.untyped_at(),
             Self::Protobuf => object.protobuf_lengths().whole,
             Self::ProtobufMetadata => object.protobuf_lengths().metadata,
         }

@@ -1,25 +1,28 @@
 //! A gzip stream that compresses only where it pays.
 //!
 //! Helm's release Secrets and images in ConfigMaps are compressed already. Deflate is slowest on such data, and saves least.
-//! After a block that did not shrink to half, the following ones are stored as they are (RFC 1951, 3.2.4), twice as many each
-//! time. flate2 cannot change the level within a stream, so this module writes the framing (RFC 1952).
+//! After a block that did not shrink by a quarter, the following ones are stored as they are (RFC 1951, 3.2.4), more of them each
+//! time. They bypass the encoder and its window, so this module writes the framing (RFC 1952).
 
-use std::io::{self, Write};
+use std::io;
 
 use bytes::Bytes;
-use flate2::write::DeflateEncoder;
-use flate2::{Compression, Crc};
+use flate2::Crc;
+use zlib_rs::{Deflate, DeflateFlush};
 
 use crate::endpoints::body::Pieces;
 
 /// Deflate, without name or time, from an unknown system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// The most that a stored block holds.
-const BLOCK_BYTES: usize = u16::MAX as usize;
+/// The fastest, as upstream.
+const LEVEL: i32 = 1;
+const WINDOW_BITS: u8 = 15;
+/// Small, so that a failed attempt costs little.
+const BLOCK_BYTES: usize = 16 << 10;
 /// Compression is tried again after at most this many stored blocks.
-const MOST_STORED_BLOCKS: usize = 64;
+const MOST_STORED_BLOCKS: usize = 256;
 /// The output is sent in pieces of at least this size.
-const PIECE_BYTES: usize = 32 << 10;
+const PIECE_BYTES: usize = 48 << 10;
 
 pub struct Gzip {
     source: Pieces,
@@ -29,8 +32,8 @@ pub struct Gzip {
     /// `None` after the last piece.
     output: Option<Vec<u8>>,
     checksum: Crc,
-    /// Dropped before a stored block, across which its back references would be wrong.
-    encoder: Option<DeflateEncoder<Vec<u8>>>,
+    /// Reset before a stored block, across which its back references would be wrong.
+    encoder: Deflate,
     blocks_to_store: usize,
     backoff: usize,
 }
@@ -43,7 +46,7 @@ impl Gzip {
             block: Vec::with_capacity(BLOCK_BYTES),
             output: Some(HEADER.to_vec()),
             checksum: Crc::new(),
-            encoder: None,
+            encoder: Deflate::new(LEVEL, false, WINDOW_BITS),
             blocks_to_store: 0,
             backoff: 0,
         }
@@ -55,7 +58,7 @@ impl Gzip {
             if self.blocks_to_store > 0 {
                 self.blocks_to_store -= 1;
                 store(&self.block, false, &mut output);
-            } else {
+            } else if !self.block.is_empty() {
                 self.deflate(&mut output)?;
             }
             if self.block.len() < BLOCK_BYTES {
@@ -65,7 +68,7 @@ impl Gzip {
                 return Ok(output.into());
             }
         }
-        self.output = Some(Vec::new());
+        self.output = Some(Vec::with_capacity(PIECE_BYTES + 2 * BLOCK_BYTES));
         Ok(output.into())
     }
 
@@ -87,19 +90,24 @@ impl Gzip {
     }
 
     fn deflate(&mut self, output: &mut Vec<u8>) -> io::Result<()> {
-        let new = || DeflateEncoder::new(Vec::new(), Compression::fast());
-        let encoder = self.encoder.get_or_insert_with(new);
-        encoder.write_all(&self.block)?;
-        // A flush ends at a byte boundary, where a block of any kind can follow. The first one may only drain pending output.
-        encoder.flush()?;
-        encoder.flush()?;
-        let paid = encoder.get_ref().len() <= self.block.len() / 2;
-        output.append(encoder.get_mut());
-        if paid {
+        let start = output.len();
+        // At this level a byte takes at most nine bits.
+        output.resize(start + 2 * BLOCK_BYTES, 0);
+        let (read, written) = (self.encoder.total_in(), self.encoder.total_out());
+        // A flush ends at a byte boundary, where a block of any kind can follow.
+        let status =
+            self.encoder
+                .compress(&self.block, &mut output[start..], DeflateFlush::SyncFlush);
+        if status.is_err() || self.encoder.total_in() - read != self.block.len() as u64 {
+            return Err(io::Error::other("failed to compress the response"));
+        }
+        let length = (self.encoder.total_out() - written) as usize;
+        output.truncate(start + length);
+        if length <= self.block.len() / 4 * 3 {
             self.backoff = 0;
         } else {
-            self.encoder = None;
-            self.backoff = (self.backoff * 2).clamp(1, MOST_STORED_BLOCKS);
+            self.encoder.reset();
+            self.backoff = (self.backoff.max(1) * 4).min(MOST_STORED_BLOCKS);
             self.blocks_to_store = self.backoff;
         }
         Ok(())
@@ -168,7 +176,7 @@ mod tests {
     fn dense_data_is_stored_and_compression_resumes_after_it() {
         let dense = noise(40 * BLOCK_BYTES, 6);
         assert!(gzip(vec![dense.clone()]).len() > 38 * BLOCK_BYTES);
-        assert!(gzip(vec![dense, noise(200 * BLOCK_BYTES, 0)]).len() < 80 * BLOCK_BYTES);
+        assert!(gzip(vec![dense, noise(200 * BLOCK_BYTES, 0)]).len() < 100 * BLOCK_BYTES);
     }
 
     #[test]

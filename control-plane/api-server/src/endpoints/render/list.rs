@@ -134,8 +134,8 @@ impl ListPieces {
             let Some(object) = self.objects.next() else {
                 break;
             };
-            read += object.json.len();
-            let item = self.form.item(&object.json)?;
+            read += object.json_len();
+            let item = self.form.item(&object.json())?;
             let is_first = std::mem::replace(&mut self.is_first, false);
             self.serializer.item(item, is_first, &mut piece)?;
         }

@@ -108,7 +108,7 @@ async fn measured(
 ) -> Result<Vec<Arc<CachedObject>>, Status> {
     let is_new = |object: &&Arc<CachedObject>| object.known_protobuf_lengths().is_none();
     let new = objects.iter().filter(is_new);
-    if new.map(|o| o.json.len()).sum::<usize>() < HEAVY_BYTES {
+    if new.map(|o| o.json_len()).sum::<usize>() < HEAVY_BYTES {
         return Ok(objects);
     }
     let work = async move {
@@ -152,7 +152,7 @@ impl Converted {
         heavy: &HeavyWork,
         objects: Vec<Arc<CachedObject>>,
     ) -> Result<(usize, Vec<Arc<CachedObject>>), Status> {
-        let bytes: usize = objects.iter().map(|o| o.json.len()).sum();
+        let bytes: usize = objects.iter().map(|o| o.json_len()).sum();
         let work = async move {
             let (mut length, mut item) = (0, BytesMut::new());
             for some in objects.chunks(OBJECTS_PER_YIELD) {

@@ -189,7 +189,7 @@ fn ranges(core: &Core, (network, length): (IpAddr, u8)) -> Vec<Range> {
     let further = core.caches.by_prefix(CIDRS).filter(|cache| cache.len() > 1);
     let Some(cache) = further else { return ranges };
     for object in cache.all(&Scope::everything()) {
-        let Ok(object) = serde_json::from_slice::<Value>(&object.json) else {
+        let Ok(object) = serde_json::from_slice::<Value>(&object.json()) else {
             continue;
         };
         if object.name() == OWN_CIDR || !is_ready(&object) {

@@ -166,7 +166,7 @@ fn used(core: &Core) -> BTreeSet<i64> {
         .all(&Scope::everything())
         .iter()
         // Both fields end so, and few Services have one.
-        .filter(|service| memchr::memmem::find(&service.json, b"odePort\"").is_some())
+        .filter(|service| memchr::memmem::find(&service.json(), b"odePort\"").is_some())
         .flat_map(|service| held(&service.parse()))
         .collect()
 }

@@ -133,7 +133,7 @@ pub(super) async fn delete_listed(
                         continue;
                     }
                 }
-                let json = found.json.clone();
+                let json = found.json().into_owned();
                 return other.map(|(_, _, uid)| Deleted {
                     json,
                     removed: false,
@@ -160,9 +160,10 @@ async fn attempt(
 ) -> Result<(Outcome, bool, String), Status> {
     let mut attributes =
         admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
+    let json = current.json();
     let split = match core.reads_whole_object(&attributes) {
         true => None,
-        false => Unparsed::split(cx, resource, &current.json),
+        false => Unparsed::split(cx, resource, &json),
     };
     let (object, unparsed) =
         split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));

@@ -240,7 +240,7 @@ pub(super) async fn finish(
     dry_run: bool,
 ) -> Result<Outcome, Status> {
     if dry_run {
-        return Ok(Outcome::Done(current.json.clone()));
+        return Ok(Outcome::Done(current.json().into_owned()));
     }
     let extra_ops = allocation::plan(core, resource, Some(old), None, 0)?;
     write::delete(core, cx, resource, current, extra_ops).await

@@ -163,7 +163,7 @@ pub(crate) async fn update_object(
                     false => super::latest(core, cx, resource).await?,
                 };
                 if found.revision == current.revision {
-                    return outcome.map(|_| current.json.clone());
+                    return outcome.map(|_| current.json().into_owned());
                 }
                 newest = true;
                 current = found;
@@ -195,9 +195,9 @@ impl<'a> Draft<'a> {
         resource: &Resource,
         path: UpdatePath,
         make: Make<'_>,
-        current: &'a CachedObject,
+        current: &'a [u8],
     ) -> Option<Self> {
-        let (old, mut unparsed) = Unparsed::split(cx, resource, &current.json)?;
+        let (old, mut unparsed) = Unparsed::split(cx, resource, current)?;
         let old = Arc::new(old);
         let served_old = served(resource, &old);
         let mut object = make(&served_old).ok()?;
@@ -253,9 +253,10 @@ async fn attempt_update(
 ) -> Result<Outcome, Status> {
     let attributes =
         admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
+    let json = current.json();
     let draft = match change {
         Change::Update(make) if !core.reads_whole_object(&attributes) => {
-            Draft::unparsed(cx, resource, path, make, current)
+            Draft::unparsed(cx, resource, path, make, &json)
         }
         _ => None,
     };

@@ -101,7 +101,7 @@ impl WatchForm {
     fn stored(&self, event_type: EventType, object: &CachedObject, first: bool) -> Bytes {
         match self.is_stored_protobuf() {
             true => self.protobuf(event_type, &object.protobuf()),
-            false => self.line(event_type, &object.json, first),
+            false => self.line(event_type, &object.json(), first),
         }
     }
 

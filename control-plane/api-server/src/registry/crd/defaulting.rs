@@ -66,7 +66,7 @@ impl<'v> Defaulting<'v> {
             return None;
         }
         let new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
-        let added_bytes = new.json.len().saturating_sub(object.json.len());
+        let added_bytes = new.json_len().saturating_sub(object.json_len());
         self.budget.set(budget.saturating_sub(added_bytes));
         if (1..=added_bytes).contains(&budget) {
             tracing::warn!(

@@ -38,7 +38,7 @@ impl CrdInfo {
         caches: &Caches,
         webhooks: &WebhookServers,
     ) -> Self {
-        let spec = Arc::new(Crd::with_text(value, object.json.clone()));
+        let spec = Arc::new(Crd::with_text(value, object.json().into_owned()));
         let name = object.name();
         let crd_state = CrdState::new(name, object.revision, spec.terminating);
         let prefix = prefix(&spec);
@@ -145,7 +145,7 @@ impl CrdInfo {
 
     /// Whether another state of the CRD leads to the same resources.
     pub fn is_same(&self, value: &Value, object: &CachedObject) -> bool {
-        let same = |path| part(&self.object, path) == part(object, path);
+        let same = |path| part(&self.object.json(), path) == part(&object.json(), path);
         let is = |name| condition(value, name) == Some(true);
         let spec = &self.spec;
         *spec.uid == *value.uid()
@@ -170,8 +170,7 @@ impl CrdInfo {
 }
 
 /// The bytes of an object within an object.
-fn part<'o>(object: &'o CachedObject, path: &[&str]) -> Option<&'o [u8]> {
-    let whole: &[u8] = &object.json;
+fn part<'o>(whole: &'o [u8], path: &[&str]) -> Option<&'o [u8]> {
     path.iter().try_fold(whole, |within, name| {
         api_machinery::scan::sub_object(within, name)
     })

@@ -286,7 +286,7 @@ impl View {
 fn first_batch(objects: &[Arc<CachedObject>]) -> usize {
     let mut bytes = 0;
     let fits = |object: &&Arc<CachedObject>| {
-        bytes += object.json.len();
+        bytes += object.json_len();
         bytes <= BATCH_BYTES
     };
     objects.iter().take(BATCH).take_while(fits).count().max(1)

@@ -65,7 +65,7 @@ impl CacheEvent {
                 .previous
                 .as_ref()
                 .map(|o| (o, o.json_at(self.revision))),
-            _ => self.current.as_ref().map(|o| (o, o.json.clone())),
+            _ => self.current.as_ref().map(|o| (o, o.json().into_owned())),
         }
     }
 
@@ -117,7 +117,7 @@ impl CacheEvent {
 /// The current state is in the cache anyway; what watchers get is a copy of it. An object that was read as protobuf before it
 /// changed will be read so again.
 fn weight(current: Option<&CachedObject>, previous: Option<&CachedObject>) -> usize {
-    let json = |object: Option<&CachedObject>| object.map_or(0, |o| o.json.len());
+    let json = |object: Option<&CachedObject>| object.map_or(0, |o| o.json_len());
     let protobuf = previous.and_then(CachedObject::known_protobuf_lengths);
     let protobuf = protobuf.map_or(0, |lengths| lengths.whole);
     let states = 1 + usize::from(current.is_some());

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::KindCache;
 use super::object::NODE_FIELD;
 use super::objects::{Layout, Objects};
+use super::packed::SECRETS_PREFIX;
 use super::parsed::Parsed;
 use super::stored::{RANGE_KEYS, RANGE_READS};
 use crate::storage::event_ttl::EVENTS_PREFIX;
@@ -26,6 +27,8 @@ use crate::storage::store::{KeyRange, Revision, Store, StoreError, StoreEvent};
 
 /// Revisions before the newest that are replayed at the start.
 const PREHISTORY_REVISIONS: Revision = 1000;
+/// Secrets are often large, and a range is held whole until it is packed.
+const SECRETS_PER_RANGE: usize = 100;
 /// How long the feed waits before it retries an unavailable store.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
@@ -290,7 +293,11 @@ impl Caches {
             keys.for_each(|key| objects.insert_key(key));
             return Ok(objects);
         }
-        for keys in keys.chunks(RANGE_KEYS) {
+        let at_once = match cache.prefix == SECRETS_PREFIX {
+            true => SECRETS_PER_RANGE,
+            false => RANGE_KEYS,
+        };
+        for keys in keys.chunks(at_once) {
             let range = KeyRange {
                 start: keys[0].clone(),
                 end: [&keys[keys.len() - 1][..], b"\0"].concat().into(),

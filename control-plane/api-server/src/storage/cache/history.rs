@@ -53,11 +53,10 @@ impl History {
         self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
-    /// Forgets changes up to `revision`.
-    pub fn compact(&mut self, revision: Revision) {
-        self.trim(EVENTS_RETAINED, |history| {
-            history.events[0].revision <= revision
-        });
+    /// Forgets changes up to `revision`. A kind without `objects` retains none of them: its CRD may be gone for good.
+    pub fn compact(&mut self, revision: Revision, objects: usize) {
+        let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
+        self.trim(retained, |history| history.events[0].revision <= revision);
         self.events.shrink_to_fit();
     }
 

@@ -13,6 +13,7 @@ use super::event::CacheEvent;
 use super::history::History;
 use super::in_use::InUse;
 use super::objects::{Layout, Objects};
+use super::packed::SECRETS_PREFIX;
 use super::watch::Watch;
 use super::watcher::{Interest, Watchers};
 use crate::storage::scope::{Keys, Scope};
@@ -91,7 +92,15 @@ impl KindCache {
         let key = std::str::from_utf8(&entry.key)
             .ok()?
             .strip_prefix(&self.prefix)?;
-        CachedObject::new(key.into(), entry).map(Arc::new)
+        self.object_at(key.into(), entry)
+    }
+
+    fn object_at(&self, key: Arc<str>, entry: &Entry) -> Option<Arc<CachedObject>> {
+        let object = CachedObject::new(key, entry)?;
+        Some(Arc::new(match self.prefix == SECRETS_PREFIX {
+            true => object.pack(),
+            false => object,
+        }))
     }
 
     /// The first key that has `count` objects before it, or objects of `bytes`.
@@ -273,7 +282,8 @@ impl KindCache {
 
     /// Forgets changes up to `revision`.
     pub fn compact(&self, revision: Revision) {
-        self.state.write().history.compact(revision);
+        let objects = self.len();
+        self.state.write().history.compact(revision, objects);
         self.in_use.shrink();
     }
 
@@ -336,11 +346,11 @@ impl KindCache {
             .get(key)
             .map_or_else(|| key.into(), |held| held.key.clone());
         let current = change.current.as_ref().and_then(|entry| {
-            let object = CachedObject::new(key.clone(), entry);
+            let object = self.object_at(key.clone(), entry);
             if object.is_none() {
                 tracing::warn!(key = %String::from_utf8_lossy(&change.key), "watch cache skipped a stored value that is not a valid object");
             }
-            object.map(Arc::new)
+            object
         });
         let before = state.objects.len();
         let mut previous = match &current {

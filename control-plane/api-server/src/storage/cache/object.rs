@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::encoded::{Encoded, Lengths};
+use super::packed::Packed;
 use super::type_meta;
 use crate::storage::store::{Entry, Revision};
 
@@ -27,15 +28,16 @@ type Label = (Box<str>, Box<str>);
 pub(crate) struct CachedObject {
     /// The key below the kind's prefix: `NAMESPACE/NAME`, or `NAME` for cluster-scoped kinds.
     pub key: Arc<str>,
-    /// The object in its storage version, resourceVersion included.
-    pub json: Bytes,
-    /// Where the digits of the resourceVersion are in `json`.
+    /// The JSON, without what is `packed`.
+    text: Bytes,
+    packed: Option<Box<Packed>>,
+    /// Where the digits of the resourceVersion are in the JSON.
     version_at: (u32, u8),
-    /// Where the members behind `kind` and `apiVersion` begin in `json`.
+    /// Where the members behind `kind` and `apiVersion` begin in the JSON.
     untyped_at: u32,
     pub revision: Revision,
     labels: OnceLock<Box<[Label]>>,
-    /// Where the raw value of [`NODE_FIELD`] is in `json`; empty if there is none.
+    /// Where the raw value of [`NODE_FIELD`] is in `text`; empty if there is none.
     node_at: OnceLock<Range<u32>>,
     /// See [`Parsed`](super::parsed::Parsed).
     pub(super) parsed: Mutex<Option<Arc<Value>>>,
@@ -49,7 +51,8 @@ impl CachedObject {
         Some(Self {
             key,
             untyped_at: u32::try_from(type_meta::end(&json)?).ok()?,
-            json,
+            text: json,
+            packed: None,
             version_at,
             revision: entry.mod_revision,
             labels: OnceLock::new(),
@@ -70,30 +73,53 @@ impl CachedObject {
         self.key.split_once('/').map_or(&self.key, |(_, name)| name)
     }
 
-    /// The object's bytes without the opening brace, `kind` and `apiVersion`.
-    pub fn untyped(&self) -> &[u8] {
-        &self.json[self.untyped_at as usize..]
+    /// The same object in less memory. [`Self::field`] then does not see the long values of `data`.
+    pub(super) fn pack(mut self) -> Self {
+        if let Some((packed, rest)) = Packed::split(&self.text) {
+            (self.packed, self.text) = (Some(Box::new(packed)), rest);
+        }
+        self
+    }
+
+    /// The object in its storage version, resourceVersion included.
+    pub fn json(&self) -> Cow<'_, Bytes> {
+        match &self.packed {
+            None => Cow::Borrowed(&self.text),
+            Some(packed) => Cow::Owned(packed.join(&self.text)),
+        }
+    }
+
+    pub fn json_len(&self) -> usize {
+        self.packed
+            .as_ref()
+            .map_or(self.text.len(), |packed| packed.json_len)
+    }
+
+    /// Where the members behind the opening brace, `kind` and `apiVersion` begin in the JSON.
+    pub fn untyped_at(&self) -> usize {
+        self.untyped_at as usize
     }
 
     /// The object's bytes with another resourceVersion: its last state as a delete event shows it.
     pub fn json_at(&self, revision: Revision) -> Bytes {
+        let json = self.json();
         if revision == self.revision {
-            return self.json.clone();
+            return json.into_owned();
         }
         let (start, len) = (self.version_at.0 as usize, self.version_at.1 as usize);
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(revision).as_bytes();
-        let mut out = BytesMut::with_capacity(self.json.len() + 8);
-        out.put_slice(&self.json[..start]);
+        let mut out = BytesMut::with_capacity(json.len() + 8);
+        out.put_slice(&json[..start]);
         out.put_slice(digits);
-        out.put_slice(&self.json[start + len..]);
+        out.put_slice(&json[start + len..]);
         out.freeze()
     }
 
     /// Key and value, sorted by key.
     pub fn labels(&self) -> &[Label] {
         self.labels.get_or_init(|| {
-            let raw = scan::find(&self.json, &["metadata", "labels"]).unwrap_or_default();
+            let raw = scan::find(&self.text, &["metadata", "labels"]).unwrap_or_default();
             let mut labels: Vec<Label> = scan::members(raw)
                 .filter_map(|(key, value)| {
                     Some((
@@ -120,18 +146,18 @@ impl CachedObject {
             return self.node();
         }
         let path: Vec<&str> = path.split('.').collect();
-        scan::text(scan::find(&self.json, &path)?)
+        scan::text(scan::find(&self.text, &path)?)
     }
 
     /// The text of [`NODE_FIELD`].
     pub fn node(&self) -> Option<Cow<'_, str>> {
         let find = || {
-            let raw = scan::find(&self.json, &["spec", "nodeName"])?;
-            let start = raw.as_ptr().addr() - self.json.as_ptr().addr();
+            let raw = scan::find(&self.text, &["spec", "nodeName"])?;
+            let start = raw.as_ptr().addr() - self.text.as_ptr().addr();
             Some(u32::try_from(start).ok()?..u32::try_from(start + raw.len()).ok()?)
         };
         let at = self.node_at.get_or_init(|| find().unwrap_or_default());
-        scan::text(&self.json[at.start as usize..at.end as usize])
+        scan::text(&self.text[at.start as usize..at.end as usize])
     }
 
     /// The object in protobuf form, shared by all who read it so if the budget allows caching it. Empty for bytes that are no
@@ -148,7 +174,7 @@ impl CachedObject {
     }
 
     fn encode(&self) -> ProtobufObject {
-        ProtobufObject::encode(&self.json).unwrap_or_default()
+        ProtobufObject::encode(&self.json()).unwrap_or_default()
     }
 
     /// How long the protobuf form is. It is encoded for that only once.
@@ -182,12 +208,12 @@ impl CachedObject {
 
     /// The parsed object, not kept.
     pub fn parse(&self) -> Value {
-        parse_stored(&self.json).unwrap_or_default()
+        parse_stored(&self.json()).unwrap_or_default()
     }
 
     /// The same with `null` for `managedFields`.
     pub fn parse_without_managed_fields(&self) -> Value {
-        match scan::take_managed_fields(&self.json) {
+        match scan::take_managed_fields(&self.json()) {
             Some((_, rest)) => parse_stored(&rest).unwrap_or_default(),
             None => self.parse(),
         }
@@ -256,12 +282,12 @@ mod tests {
         let stored = r#"{"kind":"Pod","metadata":{"name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#;
         let pod = object(stored, 99);
         assert_eq!(
-            pod.json,
+            *pod.json(),
             r#"{"kind":"Pod","metadata":{"resourceVersion":"99","name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#
         );
         assert_eq!(
             pod.json_at(100),
-            std::str::from_utf8(&pod.json)
+            std::str::from_utf8(&pod.json())
                 .expect("utf-8")
                 .replace("99", "100")
         );
@@ -278,7 +304,11 @@ mod tests {
         ] {
             let object = object(stored, 7);
             let untyped = r#""data":{"kind":"x"},"metadata":{"resourceVersion":"7"}}"#;
-            assert_eq!(object.untyped(), untyped.as_bytes(), "{stored}");
+            assert_eq!(
+                &object.json()[object.untyped_at()..],
+                untyped.as_bytes(),
+                "{stored}"
+            );
             assert_eq!(object.parse()["kind"], "A");
             assert_eq!(object.parse()["apiVersion"], "v1");
         }
@@ -309,7 +339,7 @@ mod tests {
     fn a_version_in_the_store_is_ignored() {
         let pod = object(r#"{"metadata":{"name":"b","resourceVersion":"1"}}"#, 7);
         assert_eq!(
-            pod.json,
+            *pod.json(),
             r#"{"metadata":{"resourceVersion":"7","name":"b"}}"#
         );
     }

@@ -56,7 +56,7 @@ impl Objects {
         let held = self
             .by_key
             .range::<str, _>(keys.bounds())
-            .map(|(key, object)| (&**key, object.json.len()));
+            .map(|(key, object)| (&**key, object.json_len()));
         held.chain(
             self.keys
                 .range::<str, _>(keys.bounds())
@@ -87,7 +87,7 @@ impl Objects {
     pub fn insert(&mut self, object: &Arc<CachedObject>) -> Option<Arc<CachedObject>> {
         if self.layout == Layout::KeysOnly {
             self.keys
-                .insert((*object.key).into(), object.json.len() as u32);
+                .insert((*object.key).into(), object.json_len() as u32);
             return None;
         }
         let previous = self.by_key.insert(object.key.clone(), object.clone());

@@ -62,9 +62,13 @@ fn scopes(table: &KindTable) -> Vec<Arc<Scope>> {
         .collect()
 }
 
-fn shown(selected: &Selected) -> (Vec<&Bytes>, bool) {
+fn shown(selected: &Selected) -> (Vec<Bytes>, bool) {
     (
-        selected.objects.iter().map(|object| &object.json).collect(),
+        selected
+            .objects
+            .iter()
+            .map(|object| object.json().into_owned())
+            .collect(),
         selected.more,
     )
 }
@@ -72,7 +76,7 @@ fn shown(selected: &Selected) -> (Vec<&Bytes>, bool) {
 fn sent(mut watch: Watch) -> Vec<Bytes> {
     let _ = watch.poll_more(&mut Context::from_waker(Waker::noop()));
     let line = |change| match change {
-        Change::Exists(object) => object.json.clone(),
+        Change::Exists(object) => object.json().into_owned(),
         Change::Complete(revision) => revision.to_string().into(),
         Change::Event(event, event_type) => event.line(event_type),
     };

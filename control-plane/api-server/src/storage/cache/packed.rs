@@ -1,0 +1,139 @@
+//! The long values of a Secret, held without their base64 (ADR 0126).
+//!
+//! Helm encodes a release itself, and JSON encodes it again. Decoded twice, it takes 56 % of the memory.
+
+use std::sync::LazyLock;
+
+use api_machinery::scan;
+use base64_simd::Engine;
+use base64_simd::engine::Simd;
+use base64_simd::engine::general_purpose::PAD;
+use bytes::Bytes;
+
+/// The kind whose objects are packed.
+pub(super) const SECRETS_PREFIX: &str = "/registry/secrets/";
+/// Shorter values stay text.
+const SHORTEST_BYTES: usize = if cfg!(test) { 8 } else { 16 << 10 };
+
+/// It decodes only the spelling that it encodes, so a round trip changes nothing.
+static BASE64: LazyLock<Simd> = LazyLock::new(|| Simd::standard(PAD));
+
+/// What was cut out of an object's JSON. The rest is valid JSON, with empty strings in these places.
+#[derive(Debug)]
+pub(super) struct Packed {
+    values: Vec<Decoded>,
+    /// The length of the whole JSON.
+    pub json_len: usize,
+}
+
+#[derive(Debug)]
+struct Decoded {
+    /// Its offset in the rest.
+    at: usize,
+    bytes: Box<[u8]>,
+    twice: bool,
+}
+
+impl Packed {
+    /// The long values and the rest, if there are any.
+    pub fn split(json: &[u8]) -> Option<(Self, Bytes)> {
+        if json.len() < SHORTEST_BYTES {
+            return None;
+        }
+        let (mut values, mut rest, mut copied) = (Vec::new(), Vec::new(), 0);
+        for (_, raw) in scan::members(scan::from(json, &["data"])?) {
+            if let [b'"', text @ .., b'"'] = raw
+                && text.len() >= SHORTEST_BYTES
+                && let Ok(once) = BASE64.decode(text)
+            {
+                let start = text.as_ptr().addr() - json.as_ptr().addr();
+                rest.extend_from_slice(&json[copied..start]);
+                copied = start + text.len();
+                let again = BASE64.decode(&once);
+                values.push(Decoded {
+                    at: rest.len(),
+                    twice: again.is_ok(),
+                    bytes: again.unwrap_or(once).into(),
+                });
+            }
+        }
+        let json_len = json.len();
+        (copied > 0).then(|| {
+            (
+                Self { values, json_len },
+                [&rest[..], &json[copied..]].concat().into(),
+            )
+        })
+    }
+
+    /// The JSON that was split.
+    pub fn join(&self, rest: &[u8]) -> Bytes {
+        let (mut json, mut copied) = (Vec::with_capacity(self.json_len), 0);
+        for value in &self.values {
+            json.extend_from_slice(&rest[copied..value.at]);
+            copied = value.at;
+            if value.twice {
+                let mut once = Vec::new();
+                encode(&value.bytes, &mut once);
+                encode(&once, &mut json);
+            } else {
+                encode(&value.bytes, &mut json);
+            }
+        }
+        json.extend_from_slice(&rest[copied..]);
+        json.into()
+    }
+}
+
+fn encode(bytes: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    BASE64
+        .encode_slice(bytes, &mut out[start..])
+        .expect("three bytes take four");
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+    use crate::storage::cache::CachedObject;
+    use crate::storage::store::Entry;
+
+    /// Texts that are base64 or nearly so, and other bytes, encoded up to three times more.
+    fn text() -> impl Strategy<Value = String> {
+        let bytes =
+            prop::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| BASE64.encode(bytes));
+        (prop_oneof!["[ABQw+/]{0,90}[=\n\"é]{0,2}", bytes], 0..4)
+            .prop_map(|(text, times)| (0..times).fold(text, |text, _| BASE64.encode(text)))
+    }
+
+    proptest! {
+        #[test]
+        fn a_packed_object_reads_like_a_plain_one(data in prop::collection::btree_map("[a-d]", text(), 0..4), sorted: bool) {
+            let mut secret = json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"labels": {"a": "b"}}, "data": data, "type": "t"});
+            if sorted {
+                secret.sort_all_objects();
+            }
+            let entry = Entry { key: Bytes::new(), value: secret.to_string().into(), create_revision: 1, mod_revision: 9, lease: 0 };
+            let new = || CachedObject::new("a/b".into(), &entry).unwrap();
+            let (plain, packed) = (new(), new().pack());
+            prop_assert_eq!(packed.json(), plain.json());
+            prop_assert_eq!(packed.json_len(), plain.json().len());
+            prop_assert_eq!(packed.json_at(10), plain.json_at(10));
+            prop_assert_eq!(packed.labels(), plain.labels());
+            prop_assert_eq!(packed.field("type"), plain.field("type"));
+            prop_assert_eq!(packed.protobuf().bytes().clone(), plain.protobuf().bytes().clone());
+        }
+    }
+
+    #[test]
+    fn a_helm_release_is_held_as_its_compressed_bytes() {
+        let secret = json!({"data": {"release": BASE64.encode(BASE64.encode([0x8b; 900]))}});
+        let (packed, rest) = Packed::split(secret.to_string().as_bytes()).unwrap();
+        assert_eq!(rest, r#"{"data":{"release":""}}"#);
+        assert_eq!(packed.values[0].bytes.len(), 900);
+    }
+}
