@@ -13,6 +13,7 @@ mod measure;
 mod policy;
 mod protobuf;
 mod schedule;
+mod servers;
 mod side_by_side;
 pub mod store;
 mod watch;

@@ -18,9 +18,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use self::report::Run;
-use super::Kubeconfig;
-use super::masters::Masters;
-use super::store::Start;
+use super::servers::Servers;
 
 /// Pods of each Deployment.
 const REPLICAS: usize = 20;
@@ -28,21 +26,8 @@ const PODS_PER_NODE: usize = 110;
 
 #[derive(Args)]
 pub struct FleetArgs {
-    /// Kubeconfig of a new cluster without nodes, which keeps the simulated ones. Repeat it to spread the load over several masters.
-    #[arg(long, value_name = "FILE", required_unless_present = "start")]
-    kubeconfig: Vec<PathBuf>,
-    /// Process ids of that cluster's control plane, for CPU time and memory.
-    #[arg(long, value_name = "PID", value_delimiter = ',')]
-    pid: Vec<u32>,
-    /// A binary of Xebec, or `scripts/upstream-server.sh`, that is started for each size. May be repeated.
-    #[arg(long, value_name = "NAME=PROGRAM", conflicts_with_all = ["kubeconfig", "pid"])]
-    start: Vec<Start>,
-    /// Masters to start. More than one only of Xebec.
-    #[arg(long, default_value_t = 1, conflicts_with = "kubeconfig", value_parser = clap::value_parser!(u8).range(1..=7))]
-    masters: u8,
-    /// Where the started servers keep their data and logs: a real disk, with fsync as it is.
-    #[arg(long, value_name = "DIR", default_value = "bench-api")]
-    data_dir: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
     /// The sizes to run.
     #[arg(
         long,
@@ -110,23 +95,22 @@ pub async fn run(args: FleetArgs) -> Result<()> {
         });
         report::save(args.results.as_deref(), &runs)
     };
-    if args.start.is_empty() {
+    if args.servers.start.is_empty() {
         ensure!(
             args.size.len() == 1,
             "--kubeconfig takes one --size: each needs a new cluster"
         );
-        let configs = args.kubeconfig.iter().map(|file| Kubeconfig::read(file));
-        let configs = configs.collect::<Result<Vec<_>>>()?;
-        let steps = life::run(&args, args.size[0], &configs, &args.pid).await?;
+        let configs = args.servers.running()?;
+        let steps = life::run(&args, args.size[0], &configs, &args.servers.pid).await?;
         record(&configs[0].host, configs.len(), args.size[0], steps)?;
     }
     for &size in &args.size {
-        for start in &args.start {
+        for start in &args.servers.start {
             println!("{}: {} nodes, {} pods", start.name, size.nodes, size.pods);
-            let masters = Masters::start(start, args.masters, &args.data_dir).await?;
+            let masters = args.servers.launch(start).await?;
             let steps = life::run(&args, size, &masters.configs, &masters.pids).await;
             masters.stop().await?;
-            record(&start.name, args.masters.into(), size, steps?)?;
+            record(&start.name, args.servers.masters.into(), size, steps?)?;
         }
     }
     report::print(&runs);
