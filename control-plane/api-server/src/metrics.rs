@@ -9,7 +9,7 @@ mod rest_client;
 use component_metrics::HealthChecks;
 use tokio::runtime::Handle;
 
-pub(crate) use requests::RequestTimer;
+pub(crate) use requests::{RequestTimer, remove_resources};
 
 /// The metrics that belong to one server; the others are statics.
 pub(crate) struct Metrics {

@@ -91,6 +91,17 @@ pub(super) fn register() {
     }
 }
 
+/// Takes the series off the page whose group and resource are gone.
+pub(crate) fn remove_resources(is_gone: impl Fn(&str, &str) -> bool) {
+    let keep = |labels: &[&str]| !is_gone(labels[1], labels[2]);
+    REQUESTS.retain(|labels| keep(&labels));
+    TERMINATIONS.retain(|labels| keep(&labels));
+    DURATIONS.retain(|labels| keep(&labels));
+    SLI_DURATIONS.retain(|labels| keep(&labels));
+    SIZES.retain(|labels| keep(&labels));
+    LONG_RUNNING.retain(|labels| keep(&labels));
+}
+
 /// The labels that all share, and more.
 const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a str; N] {
     let mut all = [""; N];

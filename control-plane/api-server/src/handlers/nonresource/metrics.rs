@@ -1,6 +1,6 @@
 //! `/metrics` and what is below it. The parameter `component` chooses the page of another part of the master.
 
-use api_machinery::Status;
+use api_machinery::{STORAGE_ROOT, Status};
 use auth::query_pairs;
 use component_metrics::{CONTENT_TYPE, Component, Kind, Page};
 use http::{HeaderValue, StatusCode};
@@ -9,7 +9,7 @@ use super::{health, platform};
 use crate::endpoints::body::ResponseBody;
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
-use crate::metrics::features;
+use crate::metrics::{features, remove_resources};
 
 pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let mut page = Page::default();
@@ -18,6 +18,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
         ("resources", Component::Scheduler) => Component::PodResources.write(&mut page),
         ("", Component::Store) => Component::Store.write(&mut page),
         ("", component) => {
+            remove_resources(|group, plural| is_deleted_crd(core, group, plural));
             page = component.page();
             page.tasks(core.metrics.runtime.metrics().num_alive_tasks());
             build_info(core, &mut page);
@@ -35,6 +36,15 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
         HeaderValue::from_static(CONTENT_TYPE),
         body,
     ))
+}
+
+/// Its empty cache tells it from a resource of an aggregated API.
+fn is_deleted_crd(core: &Core, group: &str, plural: &str) -> bool {
+    core.registry.preferred(group, plural).is_none()
+        && core
+            .caches
+            .by_prefix(&format!("{STORAGE_ROOT}/{group}/{plural}/"))
+            .is_some()
 }
 
 fn component(query: &str) -> Result<Component, Status> {
