@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install platforms node-simulation containerd kubelet upgrade import migrate clients tenants load cargo-install vm chaos)
+all=(simulation install platforms node-simulation containerd kubelet upgrade import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -45,6 +45,11 @@ run_part() {
         local images=$CARGO_TARGET_DIR/xebec-example.tar
         scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && scripts/build-example-image.sh "$images" &&
             scripts/sandbox.sh python3 -B tests/tenants/run.py "$CARGO_TARGET_DIR/quick/xebec" "$images" --whole
+        ;;
+    soak)
+        scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
+            scripts/build-example-image.sh "$CARGO_TARGET_DIR/xebec-example.tar" &&
+            scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}"
         ;;
     platforms) tests/platforms/test.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;

@@ -77,6 +77,7 @@ jobs:
           - migrate
           - clients
           - tenants
+          - soak
           - load
           - cargo-install
           - vm
