@@ -118,7 +118,8 @@ impl Day<'_> {
             .enumerate()
         {
             let connection = self.connection(number);
-            let path = format!("{path}?watch=1&allowWatchBookmarks=true");
+            // Without a version, upstream times out where its etcd cannot report progress.
+            let path = format!("{path}?watch=1&resourceVersion=0&allowWatchBookmarks=true");
             watches.spawn(async move { connection.length(&path).await.map(|_| path) });
         }
         Ok(())
