@@ -77,7 +77,7 @@ pub async fn recover_claim(client: &Client, deleted: &Value) -> Result<(ClaimDat
     let volume = settled_volume(client, name).await?;
     let data = match volume.as_ref().and_then(|found| in_volume(&claim, found)) {
         Some(data) => data,
-        None => on_nodes(&claim, &client.list::<Node>(None).await?),
+        None => on_nodes(&claim, &possible_nodes(client, &claim).await?),
     };
     let claim = to_create(deleted, &data, volume.as_ref().and_then(local::node_of));
     Ok((data, claim))
@@ -93,6 +93,21 @@ async fn settled_volume(client: &Client, name: &str) -> Result<Option<Persistent
         }
     }
     client.list_one(None, name).await
+}
+
+/// The nodes that may have a local volume of the claim. Where the claim names one, no other is believed.
+async fn possible_nodes(
+    client: &Client,
+    claim: &PersistentVolumeClaim,
+) -> Result<Vec<Node>, Status> {
+    let annotation = |name| storage::annotation(&claim.metadata, name);
+    match [storage::STORAGE_PROVISIONER, storage::SELECTED_NODE].map(annotation) {
+        [Some(local::DRIVER), Some(node)] => {
+            Ok(Vec::from_iter(client.list_one::<Node>(None, node).await?))
+        }
+        [Some(local::DRIVER) | None, _] => client.list(None).await,
+        [Some(_), _] => Ok(Vec::new()),
+    }
 }
 
 /// None if the PersistentVolume is about to disappear.
@@ -126,9 +141,14 @@ fn on_nodes(claim: &PersistentVolumeClaim, nodes: &[Node]) -> ClaimData {
     kept.unwrap_or_else(|| {
         let volume = storage::volume_name(claim).unwrap_or_default().to_owned();
         let is_orphaned = nodes.iter().any(|node| local::has_used(node, &volume));
-        let was_provisioned =
-            storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER).is_some();
-        match was_provisioned && !is_orphaned {
+        // A Node that is missing, or has just registered again, may still turn out to have the data.
+        let has_reported =
+            |node: &Node| storage::annotation(&node.metadata, local::CAPACITY).is_some();
+        let is_gone = match storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER) {
+            Some(local::DRIVER) => nodes.iter().any(has_reported) && !is_orphaned,
+            provisioner => provisioner.is_some(),
+        };
+        match is_gone {
             true => ClaimData::Gone,
             false => ClaimData::Unavailable { volume },
         }
@@ -169,7 +189,7 @@ mod tests {
 
     fn deleted() -> Value {
         json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u", "annotations": {
-            storage::BIND_COMPLETED: "yes", storage::STORAGE_PROVISIONER: "any", storage::SELECTED_NODE: "first", "own": "x"}},
+            storage::BIND_COMPLETED: "yes", storage::STORAGE_PROVISIONER: local::DRIVER, storage::SELECTED_NODE: "first", "own": "x"}},
             "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}})
     }
 
@@ -216,9 +236,10 @@ mod tests {
         };
         let kept = json!({local::KEPT: "ns/c/w=2026-01-01T00:00:00Z,ns/c/u=2026-01-02T00:00:00Z"});
         check(kept, "node n until 2026-01-02", json!("v"), json!("n"));
-        let of_another = json!({local::KEPT: "ns/c/w=2026-01-01T00:00:00Z"});
+        check(json!({}), "stays Pending", json!("v"), json!("first"));
+        let of_another = json!({local::CAPACITY: "0", local::KEPT: "ns/c/w=2026-01-01T00:00:00Z"});
         check(of_another, "is gone", json!(null), json!(null));
-        let orphaned = json!({local::USED: "v=ns/c"});
+        let orphaned = json!({local::CAPACITY: "0", local::USED: "v=ns/c"});
         check(orphaned, "stays Pending", json!("v"), json!("first"));
     }
 }

@@ -101,6 +101,7 @@ fn start_resources(agent: &Agent, parts: &Parts, pods: Arc<dyn PodSet>) {
         cgroups: parts.cgroups.clone(),
     });
     let local_volumes = parts.local_volumes.clone();
+    local_volumes.record_events(agent.recorder.clone());
     tasks.keep_running(
         "kept-volumes",
         local_volumes,

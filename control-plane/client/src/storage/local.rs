@@ -9,6 +9,8 @@ use crate::ObjectKey;
 pub const DRIVER: &str = "local.xebec.io";
 /// The label by which a volume names its node.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
+/// On a Node: how many bytes new volumes may take.
+pub const CAPACITY: &str = "local.xebec.io/room";
 /// On a Node: the volumes that a pod has had, as `HANDLE=NAMESPACE/CLAIM`, joined by commas.
 pub const USED: &str = "local.xebec.io/used-volumes";
 /// On a Node: the deleted volumes that it keeps, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas.

@@ -159,10 +159,11 @@ impl Loop {
         deps.recorder
             .node(node, true, "EvictionThresholdMet", message);
         if self.pressure == Pressure::Disk {
+            // Images can be pulled again, so they go first.
+            self.collect_garbage(signal).await;
             if self.remove_kept_volumes(signal).await {
                 return;
             }
-            self.collect_garbage(signal).await;
         }
         if self.recheck(signal).is_some() && self.evict_one(shortage).await.is_none() {
             if self.rules.shortage_of(signal).is_some() {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use node_core::events::Recorder;
 use node_core::thresholds::Resource;
 use tonic::{Code, Status};
 
@@ -27,6 +28,14 @@ pub struct KeepRequest {
 }
 
 impl LocalVolumes {
+    /// From now on, the Node gets an Event for kept data that is removed before its time.
+    pub fn record_events(&self, recorder: Recorder) {
+        let node = &self.current;
+        node.kept
+            .recorder
+            .get_or_init(|| (recorder, node.name.clone()));
+    }
+
     /// Deletes the volume, unless it is still in use, and keeps its data if that is possible. Returns until when.
     pub async fn keep(&self, handle: &str, request: KeepRequest) -> Result<Option<Timestamp>> {
         let own = handle.to_string();
@@ -74,7 +83,7 @@ impl LocalVolumes {
         }
         let (kept, pattern) = (self.current.kept.clone(), pattern.to_owned());
         blocking(move || {
-            let removed = kept.remove("purged", |mut all| {
+            let removed = kept.remove("it was purged", |mut all| {
                 all.retain(|volume| retention::matches(&pattern, volume));
                 all
             });

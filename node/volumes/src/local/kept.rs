@@ -4,8 +4,10 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use jiff::Timestamp;
+use node_core::events::Recorder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -39,6 +41,8 @@ pub(super) struct Kept {
     lock: Mutex<()>,
     /// Shared with all directories.
     pub(super) changed: Arc<Notify>,
+    /// With the name of the node.
+    pub(super) recorder: OnceLock<(Recorder, String)>,
 }
 
 pub(super) fn device_of(path: &Path) -> Option<u64> {
@@ -51,6 +55,7 @@ impl Kept {
             roots: roots.iter().map(|root| Folders::kept_in(root)).collect(),
             lock: Mutex::default(),
             changed: Arc::default(),
+            recorder: OnceLock::new(),
         }
     }
 
@@ -74,7 +79,7 @@ impl Kept {
 
     /// Moves a volume here whose description has its deletion.
     pub(super) fn add(&self, from: &Folders, handle: &str) -> Result<()> {
-        self.remove("replaced", |mut all| {
+        self.remove("another volume of its name was deleted", |mut all| {
             all.retain(|volume| volume.handle == handle);
             all
         })?;
@@ -141,6 +146,15 @@ impl Kept {
             reason,
             "removed the kept data of a deleted local volume"
         );
+        if let Some((recorder, node)) = self.recorder.get()
+            && Timestamp::now() < volume.deletion.until
+        {
+            let message = format!(
+                "Removed the data of the deleted claim {} early: {reason}",
+                volume.claim
+            );
+            recorder.node(node, true, "KeptVolumeRemoved", message);
+        }
         let quota = volume.project.zip(Quotas::of(folders.root()));
         quota.map_or(Ok(()), |(project, quotas)| quotas.limit(project, 0))
     }

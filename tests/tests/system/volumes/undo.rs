@@ -156,7 +156,7 @@ fn the_plan_says_which_data_comes_back() -> Result<()> {
                 .run("get node node-1 -o yaml")?
                 .contains("shop/private")
         );
-        Ok(())
+        contains(&kubectl.run("get events")?, "KeptVolumeRemoved")
     })?;
     let plan = xebec(&cluster.kubeconfig(), &UNDO)?;
     for (name, _, verdict, comes_back) in CLAIMS {

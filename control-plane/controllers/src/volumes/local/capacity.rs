@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use api_client::storage::local::CAPACITY;
 use api_client::{Client, DeleteOptions, Informer, ObjectKey, is_already_exists, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
@@ -21,8 +22,6 @@ use crate::volumes::provision::size;
 const NAMESPACE: &str = "kube-system";
 /// As external-provisioner marks what it keeps.
 const DRIVER_LABEL: &str = "csi.storage.k8s.io/drivername";
-/// Where agents report how many bytes new volumes may take.
-const CAPACITY_ANNOTATION: &str = "local.xebec.io/room";
 /// The index of capacities by their node's host name.
 const BY_HOST: &str = "local volumes by host name";
 
@@ -127,7 +126,7 @@ fn tolerate<T>(
 
 /// Bytes that new volumes may take on the node; nothing if its agent makes none.
 pub(super) fn free_bytes(node: &Node) -> Option<u64> {
-    node.annotation(CAPACITY_ANNOTATION)?.parse().ok()
+    node.annotation(CAPACITY)?.parse().ok()
 }
 
 fn host(capacity: &CSIStorageCapacity) -> Option<String> {
@@ -176,9 +175,9 @@ mod tests {
                 expect.map(|_| "n")
             );
         };
-        check(json!({CAPACITY_ANNOTATION: "3221225472"}), Some("3Gi"));
-        check(json!({CAPACITY_ANNOTATION: "0"}), Some("0"));
-        check(json!({CAPACITY_ANNOTATION: "much"}), None);
+        check(json!({CAPACITY: "3221225472"}), Some("3Gi"));
+        check(json!({CAPACITY: "0"}), Some("0"));
+        check(json!({CAPACITY: "much"}), None);
         check(json!({}), None);
     }
 }
