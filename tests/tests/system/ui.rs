@@ -33,7 +33,9 @@ pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn the_page_shows_who_changed_what() -> Result<()> {
-    in_browser("timeline.py", &Cluster::control_plane()?)
+    in_browser("timeline.py", &Cluster::control_plane()?)?;
+    let without = Cluster::control_plane_and(&["--history-retention=0"])?;
+    in_browser("no_history.py", &without)
 }
 
 #[test]
