@@ -79,7 +79,7 @@ pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use repair::restart_wanted;
 pub use restore::{
     Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,
-    force_new_cluster, restore, restore_with, snapshot_status,
+    force_new_cluster, restore, restore_and_advance, restore_with, snapshot_status,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};

@@ -103,7 +103,27 @@ pub fn restore(path: &Path, options: &RestoreOptions) -> Result<(), RestoreError
         // The file is looked through first: a damaged one leaves no trace.
         let summary = snapshot::verify(path, options.skip_hash_check)?;
         let ids = NewIds::of(options, summary.header.cluster_id, summary.hash);
-        build(path, aside, options, &ids)
+        build(path, aside, options, &ids, |_| Ok(()))
+    })
+}
+
+/// As [`restore`], with the state at the later `revision`: `fill` loads at least the last change of each key that has changed since
+/// the snapshot. All history before that revision is compacted.
+pub fn restore_and_advance(
+    path: &Path,
+    options: &RestoreOptions,
+    revision: i64,
+    fill: impl FnOnce(&mut Loader) -> Result<(), RestoreError>,
+) -> Result<(), RestoreError> {
+    build_aside(options, |aside| {
+        let summary = snapshot::verify(path, options.skip_hash_check)?;
+        let state_hash = crc32c::crc32c_append(summary.hash, &revision.to_le_bytes());
+        let ids = NewIds::of(options, summary.header.cluster_id, state_hash);
+        build(path, aside, options, &ids, |loader| {
+            fill(loader)?;
+            loader.compacted(revision);
+            Ok(())
+        })
     })
 }
 
@@ -210,6 +230,7 @@ fn build(
     aside: &Path,
     options: &RestoreOptions,
     ids: &NewIds,
+    fill: impl FnOnce(&mut Loader) -> Result<(), RestoreError>,
 ) -> Result<(), RestoreError> {
     let own = ids.members[&options.name];
     let data_dir = DataDir::open(aside, None, || (ids.cluster, own))?;
@@ -223,7 +244,9 @@ fn build(
     };
     predecessor.save(&mut writes);
     let applied = log_id(summary.header.term, summary.header.index);
-    found(&engine, writes, applied, &data_dir, options, ids)
+    let mut loader = Loader::new(engine, data_dir)?;
+    fill(&mut loader)?;
+    loader.finish(writes, applied, options, ids)
 }
 
 /// Makes a state that is loaded that of a member of the new cluster.

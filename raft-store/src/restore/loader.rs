@@ -14,7 +14,7 @@ use crate::mvcc::keys::{self, Revision};
 use crate::mvcc::range;
 use crate::mvcc::record::Current;
 use crate::mvcc::txn::{move_lease, write_change};
-use crate::raft::log_id;
+use crate::raft::{LogId, log_id};
 use crate::{EventKind, KeyValue, limits};
 
 /// Takes in the state of a member in the making.
@@ -40,22 +40,17 @@ pub fn restore_with<E: From<RestoreError>>(
         let data_dir = DataDir::open(aside, None, || (ids.cluster, ids.members[&options.name]));
         let mut loader = Loader::open(data_dir.map_err(RestoreError::from)?)?;
         fill(&mut loader)?;
-        loader.commit()?;
-        let (engine, writes) = (&loader.engine, WriteSet::default());
-        Ok(found(
-            engine,
-            writes,
-            log_id(1, 1),
-            &loader.data_dir,
-            options,
-            &ids,
-        )?)
+        Ok(loader.finish(WriteSet::default(), log_id(1, 1), options, &ids)?)
     })
 }
 
 impl Loader {
     fn open(data_dir: DataDir) -> Result<Self, RestoreError> {
         let engine = Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?;
+        Self::new(engine, data_dir)
+    }
+
+    pub(super) fn new(engine: Engine, data_dir: DataDir) -> Result<Self, RestoreError> {
         Ok(Self {
             mvcc: Mvcc::load(&engine)?,
             engine,
@@ -95,6 +90,15 @@ impl Loader {
         });
         let (previous, next) = (previous.as_ref(), next.as_ref());
         let [from, to] = [previous, next].map(|state| state.map_or(0, |state| state.lease));
+        if let Some((previous, next)) = previous.zip(next)
+            && next.version != previous.version + 1
+        {
+            // Compaction looks for the mark of a replaced version only if the next version's number implies one.
+            view.writes.delete(
+                Family::Kv,
+                keys::version_key(&kv.key, previous.modified.main),
+            );
+        }
         move_lease(view.writes, &kv.key, from, to);
         write_change(view.writes, &kv.key, self.last, previous, next);
         if self.bytes >= limits::BULK_BATCH_BYTES {
@@ -119,6 +123,17 @@ impl Loader {
     pub fn compacted(&mut self, revision: i64) {
         self.mvcc.horizon.compacted = revision;
         self.mvcc.horizon.revision = self.mvcc.horizon.revision.max(revision);
+    }
+
+    pub(super) fn finish(
+        mut self,
+        writes: WriteSet,
+        applied: LogId,
+        options: &RestoreOptions,
+        ids: &NewIds,
+    ) -> Result<(), RestoreError> {
+        self.commit()?;
+        found(&self.engine, writes, applied, &self.data_dir, options, ids)
     }
 
     fn commit(&mut self) -> Result<(), RestoreError> {
