@@ -5,6 +5,7 @@ pub mod audit;
 pub mod autoscaling;
 pub mod certificate;
 mod cluster;
+pub mod continuous_backup;
 pub mod envtest;
 mod etcd_file;
 mod etcd_flags;

@@ -1,6 +1,8 @@
 //! Scheduled snapshots: each master saves its own member's state, checks it, and keeps the newest few, also in a bucket.
+//! [`continuous`] backup runs beside them.
 
 mod bucket;
+pub mod continuous;
 mod file;
 mod folder;
 mod format;
@@ -8,11 +10,12 @@ mod metrics;
 mod upload;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use control_plane::Schedule;
-use futures::future::{OptionFuture, join3};
+use futures::future::{OptionFuture, join4};
 use futures::{FutureExt, TryStreamExt};
 use health::Health;
 use jiff::Timestamp;
@@ -48,13 +51,18 @@ pub struct Report {
     /// When `xebec snapshot save` last wrote into the directory. The schedule does not count it.
     #[serde(skip)]
     last_on_demand: Option<Timestamp>,
+    /// None if continuous backup is turned off.
+    pub continuous: Option<continuous::Status>,
+    #[serde(skip)]
+    progress: Option<Arc<continuous::Progress>>,
 }
 
 impl Report {
     /// The report for people, to whom every snapshot counts.
-    pub(crate) fn with_on_demand(&self) -> Self {
+    pub(crate) fn current(&self) -> Self {
         Self {
             last_good: self.last_good.max(self.last_on_demand),
+            continuous: self.progress.as_ref().map(|progress| progress.status()),
             ..self.clone()
         }
     }
@@ -84,6 +92,7 @@ pub struct ScheduleOptions {
     pub retention: usize,
     pub bucket: Option<Bucket>,
     pub bucket_retention: usize,
+    pub continuous: Option<continuous::Options>,
 }
 
 /// The report, and the work that keeps it current until it is dropped. None if snapshots are turned off.
@@ -101,7 +110,13 @@ pub fn schedule(
         prefix: format!("{name}-{:x}-", store.status().cluster_id),
         retention: options.retention,
     };
-    let (sender, report) = watch::channel(Report::default());
+    let backup = options
+        .continuous
+        .map(|options| Arc::new(continuous::Backup::new(options, store.clone(), health)));
+    let (sender, report) = watch::channel(Report {
+        progress: backup.as_ref().map(|backup| backup.progress.clone()),
+        ..Report::default()
+    });
     let (schedule, store) = (options.schedule, store.clone());
     let bucket = options
         .bucket
@@ -123,7 +138,16 @@ pub fn schedule(
             sender.clone(),
         );
         let noticing = notice_on_demand(folder.clone(), sender.clone());
-        join3(saving, noticing, OptionFuture::from(uploading)).map(drop)
+        let continuous = backup
+            .clone()
+            .map(|backup| backup.run(server.clone()).boxed());
+        join4(
+            saving,
+            noticing,
+            OptionFuture::from(uploading),
+            OptionFuture::from(continuous),
+        )
+        .map(drop)
     };
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);

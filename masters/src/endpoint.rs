@@ -133,7 +133,7 @@ impl Masters {
                 "dbSizeBytes": own.db_size,
                 "redundancy": Redundancy::of(&self.store),
                 "settings": (self.fingerprints)(),
-                "snapshots": self.snapshots.as_ref().map(|report| report.borrow().with_on_demand()),
+                "snapshots": self.snapshots.as_ref().map(|report| report.borrow().current()),
             },
         })
     }

@@ -19,6 +19,7 @@ use super::bundle::Bundle;
 use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
 use super::{copy, fencing, rejoin, server_token, settings, stored_keys};
+use crate::backups::continuous::Moment;
 use crate::join_token::Token;
 use record::{Former, Record, next_revision};
 
@@ -137,10 +138,25 @@ pub struct Restore {
 impl Restore {
     /// Checks and unpacks the snapshot. `token` is needed where the machine's own server token is not the snapshot's.
     pub fn prepare(server: &Path, snapshot: &Path, token: Option<&Token>) -> Result<Self> {
+        Self::stage(server, token, |store| unpack(snapshot, store))
+    }
+
+    /// As [`Self::prepare`], from a continuous backup.
+    pub fn prepare_moment(server: &Path, moment: &Moment, token: Option<&Token>) -> Result<Self> {
+        Self::stage(server, token, |store| {
+            Ok(moment.restore(&only_member(store))?)
+        })
+    }
+
+    fn stage(
+        server: &Path,
+        token: Option<&Token>,
+        unpack: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<Self> {
         let staging = Staging::begin(server)?;
         staging::check_movable(server, STORE)?;
         let store = staging.path().join(STORE);
-        unpack(snapshot, &store)?;
+        unpack(&store)?;
         let restored = StoppedMember::open(&store)?;
         let encrypted = restored.get(stored_keys::KEY)?;
         let members = restored

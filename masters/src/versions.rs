@@ -18,7 +18,7 @@ use super::heartbeat;
 use crate::version::{self, FORMATS, Version};
 
 /// Each master's record is its name below this.
-const PREFIX: &str = "/xebec/versions/";
+pub(crate) const PREFIX: &str = "/xebec/versions/";
 /// Holds records and signs.
 const BOTH: &str = "/xebec/";
 /// The wait after a call of the store that failed.

@@ -20,7 +20,7 @@ pub use signer::keep_signing;
 /// Older masters would take it for one of them.
 pub const SINCE: Version = Version::new(0, 3, 0);
 /// Its [`Report`], and the response to a request in that: each below its prefix, by member id.
-const REPORTS: &str = "/xebec/witness/reports/";
+pub(crate) const REPORTS: &str = "/xebec/witness/reports/";
 const CERTIFICATES: &str = "/xebec/witness/certificates/";
 
 #[derive(PartialEq, Serialize, Deserialize)]

@@ -158,3 +158,17 @@ spec:
       annotations:
         summary: Snapshots do not reach S3.
         description: "`xebec status` shows why uploads fail on {{ $labels.instance }}."
+    - alert: XebecBackupLagging
+      expr: max by (cluster) (xebec_backup_lag_seconds) > 60
+      for: 2m
+      labels: {severity: critical}
+      annotations:
+        summary: Changes do not reach the continuous backup.
+        description: "`xebec status` shows why. After five minutes the backup may get a gap."
+    - alert: XebecBackupStopped
+      expr: max by (cluster) (xebec_backup_active) == 0
+      for: 5m
+      labels: {severity: critical}
+      annotations:
+        summary: No master writes the continuous backup.
+        description: "Give all masters the same --continuous-backup flags. `xebec status` shows which one lacks them."

@@ -63,6 +63,7 @@ xebec snapshot list
 xebec snapshot status before-upgrade.snapshot
 xebec snapshot restore store.snapshot --data-dir /srv/store
 xebec cluster restore before-upgrade.snapshot
+xebec cluster restore --to-time 2027-01-31T09:30:00Z
 xebec cluster reset
 xebec cluster settings --set network-backend=vxlan
 xebec cluster promote

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::continuous_backup::MomentArgs;
 use super::s3::S3Args;
 use super::{ClusterArgs, Output};
 
@@ -25,12 +26,15 @@ pub enum RecoveryCommand {
     ///
     /// Refuses while a member of the original responds.
     Promote,
-    /// Restore the cluster from a snapshot, with this master as its only member.
+    /// Restore the cluster from a snapshot or to a moment, with this master as its only member.
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
     Restore {
         /// Snapshot file of a master, or DATA_DIR/witness of a stopped witness. With --etcd-s3, a name in the bucket, or `latest`.
-        file: PathBuf,
+        #[arg(required_unless_present = "to_time")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        moment: MomentArgs,
         /// Pre-shared token or server token of the snapshot's cluster, if this machine lacks its DATA_DIR/server/token. Prefer the
         /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]

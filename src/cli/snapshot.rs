@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use masters::backups::{Bucket, ScheduleOptions};
 
+use super::continuous_backup::{ContinuousArgs, MomentArgs};
 use super::s3::S3Args;
 
 /// Snapshots that a master takes by itself.
@@ -30,11 +31,23 @@ pub struct ScheduleArgs {
     /// Number of scheduled snapshots that each master keeps in the bucket; 0 keeps all [default: --etcd-snapshot-retention].
     #[arg(long, value_name = "NUMBER")]
     pub etcd_s3_retention: Option<usize>,
+    #[command(flatten)]
+    pub continuous: ContinuousArgs,
 }
 
 impl ScheduleArgs {
     /// The bucket of scheduled snapshots, if they are uploaded.
     pub fn bucket(&self) -> anyhow::Result<Option<Bucket>> {
+        if self.continuous.is_enabled() {
+            anyhow::ensure!(
+                !self.etcd_disable_snapshots,
+                "continuous backup takes snapshots: remove --etcd-disable-snapshots"
+            );
+            anyhow::ensure!(
+                self.s3.etcd_s3 || self.continuous.continuous_backup_dir.is_some(),
+                "--continuous-backup needs --etcd-s3, or --continuous-backup-dir"
+            );
+        }
         let is_on = self.s3.etcd_s3 && !self.etcd_disable_snapshots;
         if self.s3.is_given() && !is_on {
             tracing::warn!(
@@ -50,6 +63,7 @@ impl ScheduleArgs {
             schedule: self.etcd_snapshot_schedule_cron.clone(),
             directory: self.etcd_snapshot_dir.clone(),
             retention: self.etcd_snapshot_retention,
+            continuous: self.continuous.options(bucket.clone()),
             bucket,
             bucket_retention: self
                 .etcd_s3_retention
@@ -78,7 +92,7 @@ pub struct SnapshotArgs {
 pub enum SnapshotCommand {
     /// Save a snapshot of the master on this machine, or of the member at --endpoints. The store keeps serving.
     Save(Box<SaveArgs>),
-    /// List the snapshots of the master on this machine, and those in S3.
+    /// List the snapshots of the master on this machine, those in S3, and the periods that the continuous backup covers.
     #[command(alias = "ls")]
     List(Box<ListArgs>),
     /// Verify a snapshot file and show its status.
@@ -89,7 +103,7 @@ pub enum SnapshotCommand {
     ///
     /// Each member of the new cluster restores the same file with the same --initial-cluster and
     /// --initial-cluster-token. Cluster and members get new ids: members of the old cluster cannot join.
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
 }
 
 #[derive(Args, Debug, Clone)]
@@ -116,6 +130,9 @@ pub struct ListArgs {
     /// Directory of the snapshots [default: the installed service's, or server/snapshots in the data directory].
     #[arg(long, value_name = "DIR")]
     pub etcd_snapshot_dir: Option<PathBuf>,
+    /// Directory of the continuous backup [default: the installed service's].
+    #[arg(long, value_name = "DIR")]
+    pub continuous_backup_dir: Option<PathBuf>,
     #[command(flatten, next_help_heading = "S3")]
     pub s3: S3Args,
 }
@@ -151,7 +168,11 @@ pub enum WriteOut {
 
 #[derive(Args, Debug, Clone)]
 pub struct RestoreArgs {
-    pub file: PathBuf,
+    /// Snapshot file.
+    #[arg(required_unless_present = "to_time")]
+    pub file: Option<PathBuf>,
+    #[command(flatten)]
+    pub moment: MomentArgs,
     /// Name of this member.
     #[arg(long, default_value = "default")]
     pub name: String,
@@ -190,4 +211,6 @@ pub struct RestoreArgs {
     /// Mark all history as compacted, so that watchers and caches start over.
     #[arg(long, requires = "bump_revision")]
     pub mark_compacted: bool,
+    #[command(flatten, next_help_heading = "S3")]
+    pub s3: S3Args,
 }

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::install;
 use crate::backups::Bucket;
+use crate::backups::continuous::Archive;
 use crate::cli::s3::S3Args;
 use crate::cli::{self, Command, DATA_DIR, ServerArgs};
 use crate::service::{Service, State};
@@ -57,6 +58,17 @@ impl LocalMaster {
         let installed = installed.filter(|s3| s3.etcd_s3 && !given.names_storage());
         let args = installed.or(given.is_given().then_some(given));
         args.map(S3Args::bucket).transpose()
+    }
+
+    /// The continuous backup that a command's flags name, or else that of the service.
+    pub fn archive(&self, folder: Option<PathBuf>, s3: &S3Args) -> Result<Option<Archive>> {
+        let installed = self.installed.as_ref().filter(|_| !s3.is_given());
+        let installed =
+            installed.and_then(|args| args.snapshots.continuous.continuous_backup_dir.as_ref());
+        match folder.or(installed.map(|folder| Path::new("/").join(folder))) {
+            Some(folder) => Ok(Some(Archive::Folder(folder))),
+            None => Ok(self.bucket(s3)?.map(Archive::Bucket)),
+        }
     }
 
     /// Whether [`Self::while_stopped`] stops and starts it.

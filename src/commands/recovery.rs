@@ -8,7 +8,9 @@ use anyhow::{Context, Result, ensure};
 use tokio::task::spawn_blocking;
 
 use super::local_master::LocalMaster;
+use super::snapshot::restore_moment;
 use super::token;
+use crate::cli::continuous_backup::MomentArgs;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
 use crate::cli::s3::S3Args;
 use crate::cli::{ClusterArgs, TokenRole};
@@ -25,9 +27,14 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
         RecoveryCommand::Promote => {
             return settings::promote(&ClusterArgs::at(&find()?.data_dir)).await;
         }
-        RecoveryCommand::Restore { file, token, s3 } => {
+        RecoveryCommand::Restore {
+            file,
+            moment,
+            token,
+            s3,
+        } => {
             let master = find()?;
-            let prepared = prepare(&master, file, parse(token)?, &s3).await;
+            let prepared = prepare(&master, file, moment, parse(token)?, &s3).await;
             restore(&master, prepared.context("nothing was restored")?).await?;
         }
         RecoveryCommand::Reset => reset(&find()?).await?,
@@ -46,12 +53,21 @@ fn parse(token: Option<String>) -> Result<Option<Token>> {
 
 async fn prepare(
     master: &LocalMaster,
-    mut file: PathBuf,
+    file: Option<PathBuf>,
+    moment: MomentArgs,
     token: Option<Token>,
     s3: &S3Args,
 ) -> Result<Restore> {
     let server = master.server();
     let downloaded = server.join("downloaded.snapshot");
+    if let Some(target) = moment.to_time {
+        let archive = master.archive(moment.continuous_backup_dir, s3)?;
+        return restore_moment(archive, target, &downloaded, move |moment| {
+            Restore::prepare_moment(&server, moment, token.as_ref())
+        })
+        .await;
+    }
+    let mut file = file.context("specify a FILE, or --to-time")?;
     if s3.is_given()
         && let Some(bucket) = master.bucket(s3)?
     {
@@ -64,7 +80,7 @@ async fn prepare(
         })?;
         println!("Downloading {bucket}/{}.", saved.name);
         atomic_file::private_folder(&server)?;
-        bucket.download(&saved, &downloaded).await?;
+        bucket.download(&saved.name, &downloaded).await?;
         file.clone_from(&downloaded);
     }
     let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref())).await?;

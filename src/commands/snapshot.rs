@@ -1,6 +1,7 @@
 //! `xebec snapshot`: backups saved, looked at and restored.
 
 mod list;
+mod moment;
 mod of_master;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::cli::snapshot::{
     FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
 use crate::service::Service;
+pub(super) use moment::restore_moment;
 
 /// Where `xebec store` listens by default.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -39,9 +41,7 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
             let _ = writeln!(std::io::stdout().lock(), "{}", show(&args, status));
             Ok(())
         }
-        SnapshotCommand::Restore(args) => {
-            tokio::task::spawn_blocking(|| restore_file(args)).await?
-        }
+        SnapshotCommand::Restore(args) => restore(*args).await,
     }
 }
 
@@ -139,7 +139,35 @@ fn human(bytes: u64) -> String {
     }
 }
 
-fn restore_file(mut args: RestoreArgs) -> Result<()> {
+async fn restore(args: RestoreArgs) -> Result<()> {
+    let options = restore_options(args.clone())?;
+    let data_dir = options.data_dir.clone();
+    if let Some(target) = args.moment.to_time {
+        let archive =
+            LocalMaster::find(None)?.archive(args.moment.continuous_backup_dir, &args.s3)?;
+        let download = data_dir.with_extension("downloaded.snapshot");
+        restore_moment(archive, target, &download, move |moment| {
+            Ok(moment.restore(&options)?)
+        })
+        .await?;
+        eprintln!("Restored it to {}", data_dir.display());
+    } else {
+        ensure!(
+            !args.s3.is_given(),
+            "the --etcd-s3 flags need --to-time; `xebec cluster restore` restores a snapshot from a bucket"
+        );
+        let file = args.file.context("specify a FILE, or --to-time")?;
+        let name = file.display().to_string();
+        tokio::task::spawn_blocking(move || backups::restore(&file, &options)).await??;
+        eprintln!("Restored {name} to {}", data_dir.display());
+    }
+    if args.data_dir.is_none() && Service::SERVER.config_file().exists() {
+        eprintln!("The installed master is unchanged: `xebec cluster restore` restores that.");
+    }
+    Ok(())
+}
+
+fn restore_options(mut args: RestoreArgs) -> Result<RestoreOptions> {
     let data_dir = args
         .data_dir
         .clone()
@@ -156,8 +184,8 @@ fn restore_file(mut args: RestoreArgs) -> Result<()> {
         // A member that an older version restored has another state, and must be of another cluster.
         args.initial_cluster_token += "+raised";
     }
-    let options = RestoreOptions {
-        data_dir: data_dir.clone(),
+    Ok(RestoreOptions {
+        data_dir,
         name: args.name,
         initial_cluster,
         initial_cluster_token: args.initial_cluster_token,
@@ -165,13 +193,7 @@ fn restore_file(mut args: RestoreArgs) -> Result<()> {
         skip_hash_check: args.skip_hash_check,
         bump_revision: i64::try_from(args.bump_revision).context("--bump-revision")?,
         mark_compacted: args.mark_compacted,
-    };
-    backups::restore(&args.file, &options)?;
-    eprintln!("Restored {} to {}", args.file.display(), data_dir.display());
-    if args.data_dir.is_none() && Service::SERVER.config_file().exists() {
-        eprintln!("The installed master is unchanged: `xebec cluster restore` restores that.");
-    }
-    Ok(())
+    })
 }
 
 /// `NAME=URL,NAME=URL`; a name may be there several times.

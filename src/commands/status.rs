@@ -2,6 +2,7 @@
 //!
 //! It is needed most when little works, so every source is asked on its own, and one that fails is a problem to show.
 
+mod backup;
 mod local;
 mod masters;
 mod nodes;

@@ -50,7 +50,7 @@ impl Network {
         Ok(network)
     }
 
-    fn address(&self, last: u8) -> Ipv4Addr {
+    pub fn address(&self, last: u8) -> Ipv4Addr {
         let [a, b, c] = self.prefix;
         Ipv4Addr::new(a, b, c, last)
     }

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures::{StreamExt, stream};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path as Key;
 use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
 
@@ -193,12 +194,42 @@ impl Bucket {
     /// Under the file's name.
     pub async fn upload(&self, file: &Path) -> Result<()> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let uploaded = self.put(file, &self.key(&name)?).await;
+        let uploaded = self
+            .put(tokio::fs::File::open(file).await?, &self.key(&name)?)
+            .await;
         uploaded.with_context(|| format!("cannot upload {} to {self}", file.display()))
     }
 
-    async fn put(&self, file: &Path, key: &Key) -> Result<()> {
-        let mut file = tokio::fs::File::open(file).await?;
+    /// The names in a subfolder that sort after `offset`.
+    pub(super) async fn names_after(&self, folder: &str, offset: &str) -> Result<Vec<String>> {
+        let offset = self.key(&format!("{folder}/{offset}"))?;
+        let listed = self
+            .client
+            .list_with_offset(Some(&self.key(folder)?), &offset);
+        let names =
+            listed.map_ok(|object| object.location.filename().unwrap_or_default().to_owned());
+        names
+            .try_collect()
+            .await
+            .map_err(brief)
+            .with_context(|| format!("cannot list {self}"))
+    }
+
+    pub(super) async fn read(&self, name: &str) -> Result<Bytes> {
+        let key = self.key(name)?;
+        let read = async { self.client.get(&key).await?.bytes().await };
+        read.await
+            .map_err(brief)
+            .with_context(|| format!("cannot download {self}/{name}"))
+    }
+
+    pub(super) async fn write(&self, name: &str, content: impl AsyncRead + Unpin) -> Result<()> {
+        self.put(content, &self.key(name)?)
+            .await
+            .with_context(|| format!("cannot upload to {self}"))
+    }
+
+    async fn put(&self, mut file: impl AsyncRead + Unpin, key: &Key) -> Result<()> {
         let mut part = read_part(&mut file).await?;
         if (part.len() as u64) < PART_BYTES {
             return self
@@ -225,15 +256,23 @@ impl Bucket {
     }
 
     /// The file gets its name once its checksums were verified.
-    pub async fn download(&self, saved: &Saved, file: &Path) -> Result<()> {
-        let key = &self.key(&saved.name)?;
-        let starts = stream::iter((0..saved.size).step_by(PART_BYTES as usize));
+    pub async fn download(&self, name: &str, file: &Path) -> Result<()> {
+        let key = &self.key(name)?;
+        let failed = || format!("cannot download {self}/{name}");
+        let size = self
+            .client
+            .head(key)
+            .await
+            .map_err(brief)
+            .with_context(failed)?
+            .size;
+        let starts = stream::iter((0..size).step_by(PART_BYTES as usize));
         let parts = starts.then(|start| async move {
-            let range = start..saved.size.min(start + PART_BYTES);
+            let range = start..size.min(start + PART_BYTES);
             self.client.get_range(key, range).await.map_err(brief)
         });
         let downloaded = super::save(file, Box::pin(parts)).await.map(drop);
-        downloaded.with_context(|| format!("cannot download {self}/{}", saved.name))
+        downloaded.with_context(failed)
     }
 
     pub async fn delete(&self, name: &str) -> Result<()> {
@@ -244,8 +283,8 @@ impl Bucket {
     }
 }
 
-async fn read_part(file: &mut tokio::fs::File) -> Result<Vec<u8>> {
-    let mut part = Vec::with_capacity(PART_BYTES as usize);
+async fn read_part(file: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
+    let mut part = Vec::new();
     file.take(PART_BYTES).read_to_end(&mut part).await?;
     Ok(part)
 }

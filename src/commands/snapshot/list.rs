@@ -1,4 +1,4 @@
-//! `xebec snapshot list`: the snapshots on this machine and in the bucket.
+//! `xebec snapshot list`: the snapshots on this machine and in the bucket, and the periods of the continuous backup.
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -9,6 +9,7 @@ use comfy_table::presets::NOTHING;
 
 use super::human;
 use crate::backups::Saved;
+use crate::backups::continuous::{Archive, windows};
 use crate::cli::snapshot::ListArgs;
 use crate::commands::local_master::LocalMaster;
 
@@ -33,7 +34,39 @@ pub async fn run(args: ListArgs) -> Result<()> {
         None => Ok(()),
     };
     let _ = writeln!(std::io::stdout().lock(), "{}", table.trim_fmt());
-    remote
+    remote?;
+    match master.archive(args.continuous_backup_dir, &args.s3)? {
+        Some(archive) => show_windows(&archive).await,
+        None => Ok(()),
+    }
+}
+
+async fn show_windows(archive: &Archive) -> Result<()> {
+    let mut table = Table::new();
+    table
+        .load_preset(NOTHING)
+        .set_header(["TIMELINE", "FROM", "TO", ""]);
+    for window in windows(archive).await? {
+        let note = if window.ends_at_gap {
+            "the next segment is missing"
+        } else {
+            ""
+        };
+        table.add_row([
+            window.timeline.to_string(),
+            format!("{:.3}", window.from),
+            format!("{:.3}", window.to),
+            note.to_owned(),
+        ]);
+    }
+    if !table.is_empty() {
+        let _ = writeln!(
+            std::io::stdout().lock(),
+            "\nContinuous backup in {archive}:\n{}",
+            table.trim_fmt()
+        );
+    }
+    Ok(())
 }
 
 fn local(folder: &Path) -> Result<Vec<Saved>> {

@@ -135,6 +135,7 @@ pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
     masters
         .iter()
         .for_each(|master| master.add_problems(problems));
+    super::backup::add_problems(masters, problems);
     for difference in differences(masters) {
         problems.add("masters", difference);
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::masters::{self, Master};
 use super::workloads::MAX_SHOWN;
-use super::{Status, nodes};
+use super::{Status, backup, nodes};
 use crate::commands::certificate::{self, Issuing};
 
 impl Status {
@@ -14,6 +14,7 @@ impl Status {
         let mut parts = vec![self.summary.clone()];
         if let Some(masters) = &self.masters {
             parts[0] += &format!("\n{}", masters::table(masters));
+            parts.extend(backup::of(masters).map(backup::summary));
         }
         if let Some(redundancy) = &self.redundancy {
             let summary = format!("Redundancy: {}", redundancy.summary());
@@ -95,6 +96,7 @@ impl Status {
             "masters": self.masters.as_ref().map(|all| Value::from_iter(all.iter().map(master))),
             "nodes": self.nodes.as_ref().map(|all| Value::from_iter(all.iter().map(nodes::json))),
             "redundancy": redundancy,
+            "continuousBackup": self.masters.as_deref().and_then(backup::of),
             "certificates": certificates,
             "workloads": self.api.ready.then(|| Value::from_iter(workloads)),
             "notPruned": self.held_back,

@@ -64,11 +64,18 @@ async fn get(client: &Client, path: &str) -> Result<Value> {
 
 /// A master that has gone back already reports none of it.
 async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
-    let Some(redundancy) = member::list(client).await?.own.redundancy else {
+    let own = member::list(client).await?.own;
+    let Some(redundancy) = own.redundancy else {
         return Ok(Vec::new());
     };
     let is_copy = get(client, masters::settings::PATH).await?["copy"] == true;
     let mut needs = unknown_to_0_3(redundancy.round_trip_ms, is_copy);
+    if own
+        .snapshots
+        .is_some_and(|report| report.continuous.is_some())
+    {
+        needs.push("continuous backup".to_owned());
+    }
     // Without their CRD there are none.
     let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts")
         .await

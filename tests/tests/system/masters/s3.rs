@@ -1,4 +1,4 @@
-//! Snapshots in S3-compatible storage, with SeaweedFS on loopback.
+//! Snapshots in S3-compatible storage, with SeaweedFS in the sandbox.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +14,7 @@ use tests::{
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// With the bucket `backups`, over HTTPS. Its other ports are the defaults, which are free in a sandbox.
-fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
+pub fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
     std::fs::write(
         folder.join("s3.json"),
@@ -23,7 +23,7 @@ fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     let flags = format!(
         "server -dir=. -ip=127.0.0.1 -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=256 -volume.max=32 \
          -volume.minFreeSpace=0 -filer.localSocket=filer.sock -s3 -s3.localSocket=s3.sock -s3.config=s3.json -s3.port.iceberg=0 \
-         -s3.port.https={port} -s3.cert.file=peer.crt -s3.key.file=peer.key"
+         -s3.ip.bind=0.0.0.0 -s3.port.https={port} -s3.cert.file=peer.crt -s3.key.file=peer.key"
     );
     let process = Process::start(
         Command::new(weed)
@@ -38,7 +38,7 @@ fn seaweed(weed: &Path, folder: &Path, port: u16) -> Result<Process> {
     Ok(process)
 }
 
-fn stop(seaweed: Process) -> Result<()> {
+pub fn stop(seaweed: Process) -> Result<()> {
     seaweed.kill()?;
     // No flag moves these.
     for socket in [
@@ -52,7 +52,7 @@ fn stop(seaweed: Process) -> Result<()> {
     Ok(())
 }
 
-fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
+pub fn command(words: &str, flags: &[&str], data_dir: &Path) -> Result<Output> {
     let mut command = Command::new(binary()?);
     command.args(words.split(' ')).args(flags);
     run(command.arg("--data-dir").arg(data_dir), "")

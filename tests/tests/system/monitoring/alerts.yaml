@@ -47,3 +47,8 @@ XebecSnapshotOverdue:
 - ['xebec_snapshot_due_timestamp_seconds', '0x90', '9000x90']
 XebecSnapshotUploadFailing:
 - ['xebec_snapshot_uploads_total{result="failure"}', '0+1x90', '2x90']
+XebecBackupLagging:
+- ['xebec_backup_lag_seconds', '0+60x90', '3x90']
+XebecBackupStopped:
+- ['xebec_backup_active{instance="a"}', '0x90', '0x90']
+- ['xebec_backup_active{instance="b"}', '0x90', '1x90']

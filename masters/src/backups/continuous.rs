@@ -1,0 +1,100 @@
+//! Continuous backup: the leader writes snapshots and the store's changes to an archive, from which any moment is restored (ADR 0123).
+//!
+//! `leader` finds its place in the archive, and then runs `changes` and `snapshots` side by side. `moment` reads them back.
+
+mod archive;
+mod changes;
+mod error;
+mod leader;
+mod moment;
+mod names;
+mod progress;
+mod segment;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+mod times;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use health::{Check, Health};
+use raft_store::Store;
+
+use crate::copy;
+pub use archive::Archive;
+pub use error::Error;
+pub use moment::{Moment, Target, Window, windows};
+pub(super) use progress::Progress;
+pub use progress::Status;
+use times::Times;
+
+const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; it is retried";
+/// How long changes are collected for one segment.
+const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
+/// How often the leader records that it is idle, and checks that the archive still has its snapshot. Far below the five minutes of
+/// history that compaction leaves.
+const HOUSEKEEPING: Duration = INTERVAL.saturating_mul(20);
+
+pub struct Options {
+    pub archive: Archive,
+    /// How far back a restore can go, at least.
+    pub retention: Duration,
+}
+
+/// One master's part in the backup.
+pub(super) struct Backup {
+    archive: Archive,
+    retention: Duration,
+    store: Store,
+    times: Times,
+    pub progress: Arc<Progress>,
+    check: Check,
+    snapshot_check: Check,
+}
+
+impl Backup {
+    pub fn new(Options { archive, retention }: Options, store: Store, health: &Health) -> Self {
+        Self {
+            progress: Arc::new(Progress::new(archive.to_string())),
+            archive,
+            retention,
+            times: Times::new(store.clone()),
+            store,
+            check: health.check("continuous-backup", FIX),
+            snapshot_check: health.check("continuous-backup-snapshot", FIX),
+        }
+    }
+
+    /// Runs until it is dropped, or the store stops.
+    pub async fn run(self: Arc<Self>, server: PathBuf) {
+        while copy::is_copy(&server) {
+            let fix = "in a test of a backup, remove the --continuous-backup flags";
+            self.check.fail_with_fix(copy::NO_UPLOAD, fix);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let _metrics = self.progress.clone().show();
+        tokio::select! {
+            () = self.times.follow() => {}
+            _ = self.follow_leadership() => {}
+        }
+    }
+
+    async fn follow_leadership(&self) -> Option<()> {
+        let mut leadership = self.store.leadership();
+        loop {
+            self.progress.set_active(false);
+            self.check.pass();
+            self.snapshot_check.pass();
+            leadership.wait_for(|now| now.is_leader).await.ok()?;
+            self.progress.set_active(true);
+            let deposed = async { leadership.wait_for(|now| !now.is_leader).await.is_ok() };
+            tokio::select! {
+                _ = deposed => {}
+                () = self.lead() => {}
+            }
+            leadership.has_changed().ok()?;
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Collects the store's changes into segments, and uploads one at a time. What waits meanwhile stays in the store's history.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use raft_store::{Event, EventKind, PutRequest, Watcher};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::names::{SegmentName, SnapshotName, Timeline};
+use super::segment::{Change, Segment};
+use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
+use crate::{heartbeat, versions, witness};
+
+/// Holds the [`Position`] of an idle leader.
+pub const IDLE_KEY: Bytes = Bytes::from_static(b"/xebec/backup");
+const LEASES: &str = "/registry/leases/";
+/// A segment with so many bytes of keys and values is uploaded at once.
+const FULL_BYTES: usize = 4 << 20;
+/// The time to live of a lease that has ended before its segment was made.
+const ENDED_LEASE_SECONDS: i64 = 60;
+
+/// The end of a timeline.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Position {
+    /// The revision of the last change in the archive, and its time.
+    pub uploaded: i64,
+    pub time: Timestamp,
+    /// Up to this revision nothing else needs an upload.
+    pub seen: i64,
+}
+
+impl Position {
+    pub fn at_snapshot(name: &SnapshotName) -> Self {
+        Self {
+            uploaded: name.revision,
+            time: name.time,
+            seen: name.revision,
+        }
+    }
+
+    pub fn at_segment(name: &SegmentName) -> Self {
+        Self {
+            uploaded: name.upto,
+            time: name.time,
+            seen: name.upto,
+        }
+    }
+}
+
+#[derive(PartialEq)]
+enum Upload {
+    Never,
+    WithOthers,
+    Soon,
+}
+
+fn when_to_upload(event: &Event) -> Upload {
+    let is_below = |prefix: &str| event.kv.key.starts_with(prefix.as_bytes());
+    let is_renewal = is_below(LEASES) && event.kind == EventKind::Put && !event.is_create();
+    if is_renewal
+        || is_below(heartbeat::PREFIX)
+        || is_below(witness::REPORTS)
+        || event.kv.key == IDLE_KEY
+    {
+        Upload::Never
+    } else if is_below(LEASES) || is_below(versions::PREFIX) {
+        Upload::WithOthers
+    } else {
+        Upload::Soon
+    }
+}
+
+impl Backup {
+    pub(super) async fn upload_changes(
+        &self,
+        timeline: Timeline,
+        mut position: Position,
+        uploaded: watch::Sender<Position>,
+    ) -> Result<Infallible, Error> {
+        let mut watcher = self.watch_from(position.seen + 1)?;
+        loop {
+            self.progress.set_waiting_since(None);
+            let mut segment = self.collect(&mut watcher, &mut position).await?;
+            let last = segment.changes.last().expect("a change has made it due");
+            let name = SegmentName {
+                timeline,
+                upto: last.revision,
+                after: position.uploaded,
+                time: last.time(),
+            };
+            let leases: BTreeSet<i64> = segment.changes.iter().map(|change| change.lease).collect();
+            for lease in leases.range(..0).chain(leases.range(1..)) {
+                let granted = self
+                    .store
+                    .lease_time_to_live(*lease, false)
+                    .await?
+                    .granted_ttl;
+                segment.leases.insert(
+                    *lease,
+                    if granted > 0 {
+                        granted
+                    } else {
+                        ENDED_LEASE_SECONDS
+                    },
+                );
+            }
+            let packed = spawn_blocking(move || segment.pack(&name)).await?;
+            while let Err(error) = self.archive.write(&name.path(), packed.clone()).await {
+                self.check.fail(health::describe(&error));
+                sleep(INTERVAL).await;
+            }
+            self.check.pass();
+            position = Position::at_segment(&name);
+            uploaded.send_replace(position.clone());
+        }
+    }
+
+    /// Returns when a segment is due.
+    async fn collect(
+        &self,
+        watcher: &mut Watcher,
+        position: &mut Position,
+    ) -> Result<Segment, Error> {
+        let (mut segment, mut bytes, mut due) = (Segment::default(), 0, None);
+        let mut recorded = Instant::now();
+        while bytes < FULL_BYTES {
+            // A batch that is ready is returned even after the deadline, so a backlog makes full segments.
+            let batch = match due {
+                None => watcher.next().await?,
+                Some(due) => match timeout_at(due, watcher.next()).await {
+                    Ok(batch) => batch?,
+                    Err(_) => break,
+                },
+            };
+            for event in &batch.events {
+                let upload = when_to_upload(event);
+                if upload == Upload::Never {
+                    continue;
+                }
+                let time = self.times.of(event.kv.mod_revision);
+                if upload == Upload::Soon && due.is_none() {
+                    let age = self
+                        .times
+                        .now()
+                        .duration_since(time)
+                        .try_into()
+                        .unwrap_or_default();
+                    let since = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+                    self.progress.set_waiting_since(Some(since.into_std()));
+                    due = Some(since + INTERVAL);
+                }
+                bytes += event.kv.key.len() + event.kv.value.len();
+                segment.changes.push(Change::new(event, time));
+            }
+            if due.is_none() && recorded.elapsed() >= HOUSEKEEPING {
+                position.seen = batch.revision;
+                self.record_idle(position).await;
+                recorded = Instant::now();
+            }
+        }
+        Ok(segment)
+    }
+
+    async fn record_idle(&self, position: &Position) {
+        let put = PutRequest {
+            key: IDLE_KEY,
+            value: serde_json::to_vec(position)
+                .expect("a position is JSON")
+                .into(),
+            ..PutRequest::default()
+        };
+        // Without it, the next leader may have to begin a new timeline.
+        if let Err(error) = self.store.with_reserve().put(put).await {
+            tracing::debug!(%error, "failed to record the position of the continuous backup");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The snapshots within a timeline: when the next one is due, and what retention deletes after it.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+use raft_store::SnapshotStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::changes::Position;
+use super::names::{SnapshotName, Timeline};
+use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
+
+/// Bounds the segments that a restore reads, and what one damaged segment costs.
+const LONGEST_PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// Masters' clocks may differ by this much.
+const CLOCK_SKEW: Duration = Duration::from_secs(5);
+const PARALLEL_DELETIONS: usize = 4;
+
+impl Backup {
+    pub(super) async fn take_snapshot(
+        &self,
+        timeline: Timeline,
+        owner: &str,
+    ) -> Result<(SnapshotName, SnapshotStream), Error> {
+        self.store.read_index().await?;
+        let (members, stream) = (self.members(), self.store.snapshot().await?);
+        let name = SnapshotName {
+            timeline,
+            revision: stream.revision,
+            time: self.times.now(),
+            members,
+            owner: owner.to_owned(),
+        };
+        Ok((name, stream))
+    }
+
+    /// A restore tells a master from a copy by these names and addresses.
+    fn members(&self) -> u32 {
+        let mut sum = flate2::Crc::new();
+        for member in self.store.status().members {
+            sum.update(format!("{}={};", member.name, member.peer_urls.join(",")).as_bytes());
+        }
+        sum.sum()
+    }
+
+    /// Returns if the archive has lost the newest snapshot. Other failures do not hold up the segments.
+    pub(super) async fn keep_snapshots(
+        &self,
+        mut newest: SnapshotName,
+        written: watch::Receiver<Position>,
+    ) -> Result<Infallible, Error> {
+        let period = LONGEST_PERIOD.min(self.retention / 4);
+        let (mut latest_time, mut checked, mut is_pruned) = (newest.time, Instant::now(), false);
+        loop {
+            let (end, now) = (written.borrow().clone(), self.times.now());
+            if end.uploaded > newest.revision {
+                latest_time = latest_time.max(end.time);
+            }
+            // A restore stops at the first change that is dated later, so it needs a new start after a clock was set back.
+            let is_due = now + CLOCK_SKEW < latest_time
+                || newest.members != self.members()
+                || end.uploaded > newest.revision && end.time >= newest.time + period;
+            let round = async {
+                // First, so that it makes room on a disk that is too full for the snapshot.
+                if !is_pruned || checked.elapsed() >= HOUSEKEEPING {
+                    let all = self.own_snapshots(&newest.owner).await?;
+                    if !all.contains(&newest) {
+                        return Err(Error::Empty(self.archive.to_string()));
+                    }
+                    (checked, is_pruned) = (Instant::now(), true);
+                    self.prune(&all, now).await?;
+                }
+                Ok(())
+            };
+            let mut outcome = match round.await {
+                Err(error @ (Error::Empty(_) | Error::OtherCluster(_))) => return Err(error),
+                outcome => outcome,
+            };
+            if is_due {
+                match self.add_snapshot(&newest).await {
+                    Ok(name) => (latest_time, newest, is_pruned) = (name.time, name, false),
+                    Err(error) => outcome = Err(error),
+                }
+            }
+            self.snapshot_check
+                .record(&outcome.as_ref().map_err(|error| health::describe(error)));
+            sleep(if outcome.is_ok() {
+                INTERVAL
+            } else {
+                HOUSEKEEPING
+            })
+            .await;
+        }
+    }
+
+    async fn add_snapshot(&self, last: &SnapshotName) -> Result<SnapshotName, Error> {
+        let (name, stream) = self.take_snapshot(last.timeline, &last.owner).await?;
+        self.archive.write_snapshot(&name, stream).await?;
+        Ok(name)
+    }
+
+    /// Snapshots go last, so that the next round finds what an interrupted one has left.
+    async fn prune(&self, all: &[SnapshotName], now: Timestamp) -> Result<(), Error> {
+        let times: Vec<_> = all.iter().map(|name| name.time).collect();
+        let (old, kept) = all.split_at(expired(&times, now, self.retention));
+        let timelines: BTreeSet<_> = old.iter().map(|name| name.timeline).collect();
+        for timeline in timelines {
+            let mut segments = self.archive.segments(timeline, 0).await?;
+            if timeline == kept[0].timeline {
+                // The next leader continues from the last one.
+                segments.pop();
+                segments.retain(|name| name.upto <= kept[0].revision);
+            }
+            let deletions = stream::iter(segments)
+                .map(|name| async move { self.archive.delete(&name.path()).await });
+            deletions
+                .buffered(PARALLEL_DELETIONS)
+                .try_collect::<()>()
+                .await?;
+        }
+        for name in old {
+            self.archive.delete(&name.path()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// How many of the first snapshots no moment within the retention needs.
+///
+/// The retention counts back from the snapshot before the newest, so one jump of the clock deletes nothing.
+fn expired(times: &[Timestamp], now: Timestamp, retention: Duration) -> usize {
+    let [.., previous, _] = times else { return 0 };
+    let horizon = now
+        .min(*previous)
+        .checked_sub(retention)
+        .unwrap_or(Timestamp::MIN);
+    let credible = times[..times.len() - 1]
+        .iter()
+        .enumerate()
+        .filter(|(_, time)| **time <= now);
+    credible
+        .take_while(|(_, time)| **time <= horizon)
+        .last()
+        .map_or(0, |(at, _)| at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_keeps_the_start_of_its_first_moment_whatever_the_clock() {
+        let at = |second: &i64| Timestamp::from_second(*second).unwrap();
+        for (times, now, expect) in [
+            (&[100][..], 900, 0),
+            (&[100, 106, 124, 130], 130, 0),
+            (&[100, 106, 112, 130, 136], 136, 1),
+            (&[100, 106, 112, 9000], 9000, 0),
+            (&[100, 106, 112, 9000, 113], 113, 0),
+            (&[100, 9000, 106, 130, 136], 136, 2),
+            (&[100, 106, 112, 1], 1, 0),
+            (&[100, 106, 1, 107, 113], 113, 0),
+        ] {
+            let all: Vec<_> = times.iter().map(at).collect();
+            assert_eq!(
+                expired(&all, at(&now), Duration::from_secs(24)),
+                expect,
+                "{times:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! When this master applied the revisions of the store's history. A time is never earlier than its change, so a restore to a moment
+//! has nothing that happened after it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use raft_store::Store;
+
+const RESOLUTION: Duration = Duration::from_millis(20);
+/// More than the ten minutes between compactions.
+const MAX_SAMPLES: usize = 1 << 16;
+
+pub struct Times {
+    store: Store,
+    /// Ascending revisions, each with a time at which it had been applied.
+    samples: Mutex<VecDeque<(i64, Timestamp)>>,
+    pub clock: Box<dyn Fn() -> Timestamp + Send + Sync>,
+}
+
+impl Times {
+    pub fn new(store: Store) -> Self {
+        Self {
+            store,
+            samples: Mutex::default(),
+            clock: Box::new(Timestamp::now),
+        }
+    }
+
+    /// Rounded up to the milliseconds that the archive stores.
+    pub fn now(&self) -> Timestamp {
+        Timestamp::from_millisecond((self.clock)().as_millisecond() + 1).unwrap_or(Timestamp::MAX)
+    }
+
+    /// The time of a revision that is applied.
+    pub fn of(&self, revision: i64) -> Timestamp {
+        let mut samples = self.samples.lock();
+        let at = samples.partition_point(|(sampled, _)| *sampled < revision);
+        if let Some((_, time)) = samples.get(at) {
+            return *time;
+        }
+        let compacted = self.store.compacted_revision();
+        while samples.len() >= MAX_SAMPLES
+            || samples.front().is_some_and(|(first, _)| *first < compacted)
+        {
+            samples.pop_front();
+        }
+        let sample = (self.store.revision().max(revision), self.now());
+        samples.push_back(sample);
+        sample.1
+    }
+
+    pub async fn follow(&self) {
+        let mut applied = self.store.applied();
+        applied.mark_changed();
+        while applied.changed().await.is_ok() {
+            self.of(self.store.revision());
+            tokio::time::sleep(RESOLUTION).await;
+        }
+    }
+
+    #[cfg(test)]
+    pub fn knows(&self, revision: i64) -> bool {
+        self.samples
+            .lock()
+            .back()
+            .is_some_and(|(last, _)| *last >= revision)
+    }
+}

@@ -1,0 +1,32 @@
+//! `--to-time`, for both commands that restore.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use masters::backups::continuous::{Archive, Moment, Target};
+
+/// Fetches the moment, and runs `restore` on it. The file `download` exists meanwhile.
+pub async fn restore_moment<T: Send + 'static>(
+    archive: Option<Archive>,
+    target: Target,
+    download: &Path,
+    restore: impl FnOnce(&Moment) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let archive =
+        archive.context("--to-time needs --continuous-backup-dir, or the --etcd-s3 flags")?;
+    atomic_file::private_folder(&std::path::absolute(download)?.with_file_name(""))?;
+    let restored = async {
+        let moment = Moment::fetch(&archive, target, download).await?;
+        for warning in &moment.warnings {
+            eprintln!(
+                "warning: an older snapshot is used: {}",
+                health::describe(warning)
+            );
+        }
+        eprintln!("Restoring {moment} from {archive}.");
+        tokio::task::spawn_blocking(move || restore(&moment)).await?
+    };
+    let restored = restored.await;
+    atomic_file::remove(download)?;
+    restored
+}
