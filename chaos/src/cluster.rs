@@ -161,6 +161,13 @@ impl Cluster {
     pub fn start_member(&mut self, number: usize) -> Result<()> {
         let program = self.program(&self.members[number]).to_owned();
         let command = self.network.command(number, &program);
+        if self.level() == Level::Operations && !self.is_witness(number) {
+            let (flag, member) = (self.backup_flag()?, &mut self.members[number]);
+            // The older version does not know it.
+            let is_newer = member.upgraded || self.setting.upgrade_to.is_none();
+            member.arguments.retain(|argument| *argument != flag);
+            member.arguments.extend(is_newer.then_some(flag));
+        }
         self.members[number].start(command, &program)
     }
 

@@ -10,6 +10,7 @@ mod inventory;
 mod ledger;
 mod perform;
 mod plan;
+mod undo;
 mod verify;
 mod writer;
 

@@ -54,6 +54,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Names the folder of the continuous backup, which all masters share.
+    pub fn backup_flag(&self) -> Result<String> {
+        let folder = std::path::absolute(self.folder().join("backup"))?;
+        Ok(format!("--continuous-backup-dir={}", folder.display()))
+    }
+
     pub fn server_token_flag(&self) -> Result<String> {
         let token = std::fs::read_to_string(self.members[0].data().join("server/token"))?;
         Ok(format!("--token={}", token.trim()))
@@ -74,6 +80,7 @@ impl Cluster {
         restore.args(["cluster", "restore", &self.server_token_flag()?]);
         run_async(restore.arg(snapshot).arg("--data-dir").arg(copy.data())).await?;
         copy.arguments = self.server_arguments(&copy, host);
+        copy.arguments.push(self.backup_flag()?);
         copy.start(self.network.command(host, program), program)?;
         Ok((host, copy))
     }

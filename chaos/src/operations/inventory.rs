@@ -118,7 +118,10 @@ fn may_change(procedure: Procedure, name: &str, field: &str) -> bool {
     let changes_ca = matches!(procedure, Procedure::RotateCa | Procedure::FinishCa);
     let changes_id = matches!(
         procedure,
-        Procedure::Restore | Procedure::Reset | Procedure::RecoverFromWitness
+        Procedure::Restore
+            | Procedure::RestoreToTime
+            | Procedure::Reset
+            | Procedure::RecoverFromWitness
     );
     is_data_of(WITH_MASTERS)
         || changes_id && is_data_of(&["/store-cluster-id"])

@@ -1,6 +1,7 @@
 //! The commands of each procedure, as the manual gives them for machines without the service.
 
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 
 use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
@@ -44,6 +45,8 @@ impl Operator {
             }
             Procedure::Snapshot => self.snapshot(master).await,
             Procedure::Restore => self.restore(master).await,
+            Procedure::RestoreToTime => self.restore_to_time(master).await,
+            Procedure::Undo => self.undo(master).await,
             Procedure::TestBackup => self.test_backup().await,
             Procedure::Reset => self.reset(master).await,
             Procedure::RecoverFromWitness => self.recover_from_witness(master).await,
@@ -77,15 +80,68 @@ impl Operator {
 
     async fn restore(&mut self, master: usize) -> Result<()> {
         let backup = self.backup.clone().context("no snapshot")?;
-        let (cluster, file) = (&mut self.cluster, backup.file.display().to_string());
+        let file = backup.file.display().to_string();
+        self.go_back(master, &["restore", &file], &backup.writes)
+            .await
+    }
+
+    async fn restore_to_time(&mut self, master: usize) -> Result<()> {
+        // An earlier procedure may have begun a timeline, whose snapshot must precede the moment.
+        self.await_backup(master).await?;
+        let before = self.writer.ledger().clone();
+        self.await_writes(2).await?;
+        let moment = format!("--to-time={}", Timestamp::now());
+        let last_possible = Some(self.writer.ledger().last());
+        self.xebec(master, "secrets-encrypt rotate-keys").await?;
+        self.await_backup(master).await?;
+        let folder = self.cluster.backup_flag()?;
+        self.go_back(
+            master,
+            &["restore", &moment, &folder],
+            &Checkpoint {
+                before,
+                last_possible,
+            },
+        )
+        .await
+    }
+
+    /// Waits until the continuous backup reaches beyond the present.
+    async fn await_backup(&self, master: usize) -> Result<()> {
+        let (now, folder) = (Timestamp::now(), self.cluster.backup_flag()?);
+        until(SETTLE_LIMIT, async || {
+            let listed = self
+                .cluster
+                .xebec(master, &["snapshot", "list", &folder])
+                .await?;
+            let end = listed
+                .split_whitespace()
+                .last()
+                .and_then(|time| time.parse().ok());
+            ensure!(
+                end > Some(now),
+                "the continuous backup ends before {now}:\n{listed}"
+            );
+            Ok(())
+        })
+        .await
+    }
+
+    async fn go_back(
+        &mut self,
+        master: usize,
+        command: &[&str],
+        writes: &Checkpoint,
+    ) -> Result<()> {
+        let cluster = &mut self.cluster;
         cluster.members[master].stop(SETTLE_LIMIT).await?;
         let first_new = self.writer.ledger().last();
-        cluster.recover(master, &["restore", &file]).await?;
+        cluster.recover(master, command).await?;
         for other in cluster.serving().filter(|other| *other != master) {
             let stopped = tokio::time::timeout(SETTLE_LIMIT, cluster.members[other].ended()).await;
             stopped.context("a former master keeps running beside the restored one")??;
         }
-        self.writer.ledger().go_back(&backup.writes, first_new);
+        self.writer.ledger().go_back(writes, first_new);
         cluster.rejoin_all(master).await
     }
 

@@ -28,6 +28,10 @@ pub enum Procedure {
     Snapshot,
     /// One master restores the last snapshot while the others run, and they rejoin.
     Restore,
+    /// The same with a moment of the continuous backup, from before a rotation of the encryption key.
+    RestoreToTime,
+    /// A namespace is deleted, and `xebec undo` brings it back.
+    Undo,
     /// The last snapshot is started on another machine, beside the cluster.
     TestBackup,
     /// The majority is lost, and the last master becomes the cluster.
@@ -145,7 +149,7 @@ mod tests {
     fn every_seed_soon_draws_every_procedure() {
         for seed in 0..200 {
             let mut plan = Plan::new(seed, &[], true);
-            let drawn: Vec<_> = (0..48).flat_map(|_| plan.next(true).unwrap()).collect();
+            let drawn: Vec<_> = (0..54).flat_map(|_| plan.next(true).unwrap()).collect();
             for procedure in Procedure::value_variants() {
                 assert!(drawn.contains(procedure), "seed {seed} lacks {procedure}");
             }
