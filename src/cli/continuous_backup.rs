@@ -7,17 +7,19 @@ use clap::Args;
 use masters::backups::Bucket;
 use masters::backups::continuous::{Archive, Options, Target};
 
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
 #[derive(Args, Debug, Clone)]
 pub struct ContinuousArgs {
     /// Back up every change within seconds, to the bucket of --etcd-s3. Set it on all masters.
     #[arg(long)]
     pub continuous_backup: bool,
-    /// Back up every change to this directory instead. All masters should share it.
+    /// Back up every change to this directory instead. It must exist, and all masters should share it.
     #[arg(long, value_name = "DIR")]
     pub continuous_backup_dir: Option<PathBuf>,
-    /// How far back the continuous backup can be restored, at least.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = retention)]
-    pub continuous_backup_retention: Duration,
+    /// How far back the continuous backup can be restored, at least [default: 24h].
+    #[arg(long, value_name = "DURATION", value_parser = retention)]
+    pub continuous_backup_retention: Option<Duration>,
 }
 
 impl ContinuousArgs {
@@ -35,7 +37,9 @@ impl ContinuousArgs {
                 .clone()
                 .map(Archive::Folder)
                 .or(bucket)?,
-            retention: self.continuous_backup_retention,
+            retention: self
+                .continuous_backup_retention
+                .unwrap_or(DEFAULT_RETENTION),
         })
     }
 }

@@ -47,6 +47,10 @@ impl ScheduleArgs {
                 self.s3.etcd_s3 || self.continuous.continuous_backup_dir.is_some(),
                 "--continuous-backup needs --etcd-s3, or --continuous-backup-dir"
             );
+        } else if self.continuous.continuous_backup_retention.is_some() {
+            tracing::warn!(
+                "--continuous-backup-retention has no effect without --continuous-backup"
+            );
         }
         let is_on = self.s3.etcd_s3 && !self.etcd_disable_snapshots;
         if self.s3.is_given() && !is_on {

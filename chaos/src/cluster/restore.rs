@@ -54,9 +54,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Names the folder of the continuous backup, which all masters share.
+    /// Makes the folder of the continuous backup, which all masters share, and returns its flag.
     pub fn backup_flag(&self) -> Result<String> {
         let folder = std::path::absolute(self.folder().join("backup"))?;
+        std::fs::create_dir_all(&folder)?;
         Ok(format!("--continuous-backup-dir={}", folder.display()))
     }
 

@@ -30,7 +30,7 @@ pub(super) use progress::Progress;
 pub use progress::Status;
 use times::Times;
 
-const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; it is retried";
+const FIX: &str = "check that the bucket or folder of the continuous backup can be read and written; if it is full, lower --continuous-backup-retention; it is retried";
 /// How long changes are collected for one segment.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3_000 });
 /// How often the leader records that it is idle, and checks that the archive still has its snapshot. Far below the five minutes of
@@ -69,12 +69,12 @@ impl Backup {
 
     /// Runs until it is dropped, or the store stops.
     pub async fn run(self: Arc<Self>, server: PathBuf) {
+        let _metrics = self.progress.clone().show();
         while copy::is_copy(&server) {
-            let fix = "in a test of a backup, remove the --continuous-backup flags";
+            let fix = "promote it if the original is lost; in a test of a backup, remove the --continuous-backup flags";
             self.check.fail_with_fix(copy::NO_UPLOAD, fix);
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let _metrics = self.progress.clone().show();
         tokio::select! {
             () = self.times.follow() => {}
             _ = self.follow_leadership() => {}

@@ -18,8 +18,11 @@ use super::names::{SNAPSHOTS, SegmentName, SnapshotName, Timeline, sortable};
 use crate::backups::{Bucket, SPARE_BYTES, save, status};
 
 const SUBFOLDER: &str = "continuous";
-/// For all but the transfer of a snapshot. It leaves time to try again before compaction.
+/// For all requests to a bucket but the transfer of a snapshot. It leaves time to try again before compaction.
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// A segment is sent again on a new connection after this, plus its time on a slow link.
+const FIRST_ATTEMPT: Duration = Duration::from_secs(4);
+const SLOW_BYTES_PER_SECOND: u64 = 50_000;
 /// A draft that nobody has written to for this long was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
@@ -74,7 +77,7 @@ impl Archive {
                 self.in_time(bucket.names_after(&below(folder), offset))
                     .await
             }
-            Self::Folder(root) => self.in_time(on_disk(root, folder, names_in)).await,
+            Self::Folder(root) => on_disk(root, folder, names_in).await.map_err(storage),
         }
     }
 
@@ -82,19 +85,28 @@ impl Archive {
         let read = |file: &Path| Ok(Bytes::from(std::fs::read(file)?));
         match self {
             Self::Bucket(bucket) => self.in_time(bucket.read(&below(path))).await,
-            Self::Folder(root) => self.in_time(on_disk(root, path, read)).await,
+            Self::Folder(root) => on_disk(root, path, read).await.map_err(storage),
         }
     }
 
     pub(super) async fn write(&self, path: &str, content: Bytes) -> Result<(), Error> {
         match self {
-            Self::Bucket(bucket) => self.in_time(bucket.write(&below(path), &content[..])).await,
+            Self::Bucket(bucket) => {
+                let path = below(path);
+                let attempt = || bucket.write(&path, &content[..]);
+                let usual = FIRST_ATTEMPT
+                    + Duration::from_secs(content.len() as u64 / SLOW_BYTES_PER_SECOND);
+                match tokio::time::timeout(usual, attempt()).await {
+                    Ok(written) => written.map_err(storage),
+                    Err(_) => self.in_time(attempt()).await,
+                }
+            }
             Self::Folder(root) => {
                 let write = move |file: &Path| {
                     prepare(file, content.len() as u64)?;
                     Ok(atomic_file::write_private(file, content)?)
                 };
-                self.in_time(on_disk(root, path, write)).await
+                on_disk(root, path, write).await.map_err(storage)
             }
         }
     }
@@ -108,7 +120,7 @@ impl Archive {
         };
         match self {
             Self::Bucket(bucket) => self.in_time(bucket.delete(&below(path))).await,
-            Self::Folder(root) => self.in_time(on_disk(root, path, remove)).await,
+            Self::Folder(root) => on_disk(root, path, remove).await.map_err(storage),
         }
     }
 
@@ -128,7 +140,7 @@ impl Archive {
                     remove_abandoned_drafts(&file.with_file_name(""))?;
                     prepare(file, size)
                 };
-                self.in_time(on_disk(root, &path, prepare)).await?;
+                on_disk(root, &path, prepare).await.map_err(storage)?;
                 save(&root.join(below(&path)), snapshot.err_into())
                     .await
                     .map(drop)
@@ -172,15 +184,24 @@ fn below(path: &str) -> String {
     format!("{SUBFOLDER}/{path}")
 }
 
-/// The folder may be on a network, and slow.
+/// The folder may be on a network, and slow. There is no timeout, because each further attempt would block another thread.
 async fn on_disk<T: Send + 'static>(
     root: &Path,
     path: &str,
     work: impl FnOnce(&Path) -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let path = root.join(below(path));
-    let folder = path.with_file_name("");
-    let done = spawn_blocking(move || work(&path)).await?;
+    let (folder, root) = (path.with_file_name(""), root.to_owned());
+    let done = spawn_blocking(move || {
+        // Creating it would hide that a share is not mounted.
+        ensure!(
+            root.is_dir(),
+            "{} is no directory: create or mount it",
+            root.display()
+        );
+        work(&path)
+    })
+    .await?;
     done.with_context(|| format!("cannot use {}", folder.display()))
 }
 

@@ -20,6 +20,10 @@ pub enum Error {
     NoIdentity,
     #[error("{0} holds the backup of another cluster: give each cluster a folder of its own")]
     OtherCluster(String),
+    #[error(
+        "a restore of this cluster has begun timeline {0}, which --to-time now reads: if this cluster is the one to keep, stop the other, and restart this master"
+    )]
+    Superseded(u32),
     #[error("{0} holds no snapshot of a continuous backup")]
     Empty(String),
     #[error("the first moment that can be restored is {0:.3}")]

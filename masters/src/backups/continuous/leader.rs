@@ -1,4 +1,4 @@
-//! A leader's start: it continues the last timeline of its datastore if it can prove that nothing is missing, or begins the next.
+//! A leader's start: it continues the last timeline if it can prove that nothing is missing, or begins the next.
 
 use std::convert::Infallible;
 
@@ -41,8 +41,8 @@ impl Backup {
         let all = self.own_snapshots(owner).await?;
         let cluster_id = self.store.status().cluster_id;
         let newest = all
-            .iter()
-            .rfind(|name| name.timeline.cluster_id == cluster_id);
+            .last()
+            .filter(|name| name.timeline.cluster_id == cluster_id);
         let (newest, position, first) = if let Some(newest) = newest
             && let Some(position) = self.resume(newest, &all).await?
         {

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use raft_store::{RestoreError, RestoreOptions};
 
 use super::error::Gap;
-use super::names::{SegmentName, SnapshotName};
+use super::names::{SegmentName, SnapshotName, reach};
 use super::segment::{Change, Segment};
 use super::{Archive, Error};
 
@@ -208,12 +208,7 @@ pub async fn windows(archive: &Archive) -> Result<Vec<Window>, Error> {
             continue;
         }
         let segments = archive.segments(start.timeline, start.revision).await?;
-        let (mut reached, mut to) = (start.revision, start.time);
-        for name in &segments {
-            if (name.after..name.upto).contains(&reached) {
-                (reached, to) = (name.upto, name.time);
-            }
-        }
+        let (reached, to) = reach(start, &segments);
         covered = Some((start.timeline, reached));
         windows.push(Window {
             timeline: start.timeline.number,

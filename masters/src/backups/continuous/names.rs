@@ -85,6 +85,17 @@ impl SegmentName {
     }
 }
 
+/// The revision and the time up to which the sorted segments follow a snapshot without a gap.
+pub fn reach(start: &SnapshotName, segments: &[SegmentName]) -> (i64, Timestamp) {
+    let mut end = (start.revision, start.time);
+    for name in segments {
+        if (name.after..name.upto).contains(&end.0) {
+            end = (name.upto, name.time);
+        }
+    }
+    end
+}
+
 pub fn sortable(revision: i64) -> String {
     format!("{revision:019}")
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::changes::Position;
-use super::names::{SnapshotName, Timeline};
+use super::names::{SnapshotName, Timeline, reach};
 use super::{Backup, Error, HOUSEKEEPING, INTERVAL};
 
 /// Bounds the segments that a restore reads, and what one damaged segment costs.
@@ -64,23 +64,27 @@ impl Backup {
             let is_due = now + CLOCK_SKEW < latest_time
                 || newest.members != self.members()
                 || end.uploaded > newest.revision && end.time >= newest.time + period;
-            let round = async {
-                // First, so that it makes room on a disk that is too full for the snapshot.
-                if !is_pruned || checked.elapsed() >= HOUSEKEEPING {
-                    let all = self.own_snapshots(&newest.owner).await?;
-                    if !all.contains(&newest) {
-                        return Err(Error::Empty(self.archive.to_string()));
-                    }
-                    (checked, is_pruned) = (Instant::now(), true);
-                    self.prune(&all, now).await?;
+            // First, so that pruning makes room for the snapshot.
+            let mut outcome = Ok(());
+            let mut has_gap = false;
+            if !is_pruned || checked.elapsed() >= HOUSEKEEPING {
+                (checked, is_pruned) = (Instant::now(), true);
+                if let Ok(segments) = self
+                    .archive
+                    .segments(newest.timeline, newest.revision)
+                    .await
+                {
+                    has_gap = reach(&newest, &segments).0 < end.uploaded;
                 }
-                Ok(())
-            };
-            let mut outcome = match round.await {
-                Err(error @ (Error::Empty(_) | Error::OtherCluster(_))) => return Err(error),
-                outcome => outcome,
-            };
-            if is_due {
+                outcome = match self.check_and_prune(&newest, now).await {
+                    Err(error @ (Error::Empty(_) | Error::OtherCluster(_))) => return Err(error),
+                    outcome => outcome,
+                };
+            }
+            if has_gap {
+                tracing::warn!("a segment of the continuous backup is missing; taking a snapshot");
+            }
+            if is_due || has_gap {
                 match self.add_snapshot(&newest).await {
                     Ok(name) => (latest_time, newest, is_pruned) = (name.time, name, false),
                     Err(error) => outcome = Err(error),
@@ -94,6 +98,18 @@ impl Backup {
                 HOUSEKEEPING
             })
             .await;
+        }
+    }
+
+    async fn check_and_prune(&self, newest: &SnapshotName, now: Timestamp) -> Result<(), Error> {
+        let all = self.own_snapshots(&newest.owner).await?;
+        match all.last().filter(|_| all.contains(newest)) {
+            None => Err(Error::Empty(self.archive.to_string())),
+            // If each began another timeline, the two would take turns for ever.
+            Some(last) if last.timeline != newest.timeline => {
+                Err(Error::Superseded(last.timeline.number))
+            }
+            Some(_) => self.prune(&all, now).await,
         }
     }
 

@@ -88,12 +88,13 @@ async fn a_restore_to_a_random_moment_equals_the_state_at_that_moment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_reported_with_the_last_moment_that_can_be_restored() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let [good, _, last] = [
         cluster.upload("a").await,
         cluster.upload("b").await,
         cluster.upload("c").await,
     ];
+    cluster.tasks.clear();
     let day = Duration::from_secs(86_400);
     assert!(matches!(
         cluster.restore(Target::Time(good.0 - day)).await,
@@ -135,11 +136,12 @@ async fn damage_is_reported_with_the_last_moment_that_can_be_restored() {
         cluster.assert_restores(&good).await;
     }
     assert!(windows(&cluster.archive).await.unwrap()[0].ends_at_gap);
-    std::fs::write(&file, whole).unwrap();
 
-    cluster.set_clock_forward(7 * HOUR);
-    cluster.upload("later").await;
+    // The leader notices the gap.
+    cluster.restart_backup();
     cluster.await_snapshots(2).await;
+    cluster.assert_restores(&last).await;
+    std::fs::write(&file, whole).unwrap();
     let last = cluster.upload("d").await;
     let snapshots = cluster.archive.snapshots().await.unwrap();
     std::fs::write(cluster.file(&snapshots[1].path()), "damaged").unwrap();
@@ -272,6 +274,14 @@ async fn the_leader_recovers_from_an_archive_that_fails_diverges_or_is_emptied()
     cluster.restart_backup();
     cluster.await_snapshots(2).await;
     cluster.assert_restores(&cluster.upload("b").await).await;
+
+    // What a restore leaves that was then abandoned.
+    let mut other = cluster.archive.snapshots().await.unwrap().pop().unwrap();
+    (other.timeline.number, other.timeline.cluster_id) = (3, 1);
+    std::fs::write(cluster.file(&other.path()), "").unwrap();
+    until("it shows", async || !backup.snapshot_check.passes()).await;
+    cluster.restart_backup();
+    cluster.await_snapshots(4).await;
 
     std::fs::rename(cluster.file(""), cluster.directory.path().join("gone")).unwrap();
     cluster.await_snapshots(1).await;
