@@ -68,6 +68,8 @@ pub struct Store {
     inner: Arc<Inner>,
     /// A low disk does not refuse the writes of this handle.
     uses_reserve: bool,
+    /// By so much the requests of this handle may exceed the configured limit.
+    extra_request_bytes: usize,
     /// The version of the auth rows that has authorized the requests of this handle.
     auth_version: u64,
 }
@@ -294,8 +296,18 @@ impl Store {
         Ok(response)
     }
 
+    /// The same member, for a write to which its host has added `bytes` that are not to count against `max_request_bytes`.
+    pub fn with_extra_request_bytes(&self, bytes: usize) -> Store {
+        Store {
+            extra_request_bytes: bytes,
+            ..self.clone()
+        }
+    }
+
     async fn propose(&self, command: Command) -> Result<Outcome, Error> {
-        if request_size(&command) > self.inner.config.max_request_bytes {
+        if request_size(&command).saturating_sub(self.extra_request_bytes)
+            > self.inner.config.max_request_bytes
+        {
             return Err(Error::RequestTooLarge);
         }
         self.check_space(&command).await?;

@@ -14,6 +14,7 @@ mod list_scope;
 mod message;
 pub(crate) mod negotiation;
 pub(crate) mod options;
+pub(crate) mod origin;
 pub(crate) mod protobuf;
 pub(crate) mod render;
 pub(crate) mod table;

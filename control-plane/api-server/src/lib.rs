@@ -41,10 +41,13 @@ mod testing;
 
 pub use aggregator::Availability;
 pub use audit::{AuditConfig, AuditError, AuditWebhookConfig, PolicyError};
+pub use endpoints::origin::{Origin, Undo};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use flow_control::InflightLimits;
 pub use handlers::allocation::allocations_of;
-pub use handlers::extension::{Extension, ExtensionRequest, VirtualRequest, VirtualResource};
+pub use handlers::extension::{
+    Extension, ExtensionRequest, Host, VirtualRequest, VirtualResource, Write,
+};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use registry::conversion::to_storage_version;
 pub use server::component_port::ComponentPort;
@@ -54,7 +57,10 @@ pub use server::security::{
     ensure_security_objects,
 };
 pub use server::{ApiServer, StartError, TASK_FIX};
-pub use storage::encryption::{ENCRYPTION_KEY_FILE, EncryptionError, InitialKeys, decrypt_entries};
+pub use storage::encryption::{
+    ENCRYPTION_KEY_FILE, EncryptionError, HISTORY_SECRETS_PREFIX, InitialKeys, decrypt_entries,
+};
+pub use storage::errors::from_store;
 pub use storage::memory::MemoryStore;
 pub use storage::readiness::quorum_check;
 pub use storage::store::{

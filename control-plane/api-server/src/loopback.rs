@@ -4,6 +4,7 @@
 
 mod aggregated_watch;
 mod equivalents;
+pub(crate) mod host;
 mod node_stats;
 
 use std::sync::{Arc, OnceLock};
@@ -82,6 +83,7 @@ impl Backend for Loopback {
             })),
             fence: call.fence,
             upgrade: None,
+            undo: None,
         };
         let core = self.core()?;
         let body = succeeded(core.handle(request).await?).await?;

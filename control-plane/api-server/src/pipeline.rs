@@ -33,6 +33,7 @@ use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::endpoints::connection::ConnectionGuard;
 use crate::endpoints::negotiation::{Accepted, BodyFormat, body_format};
 use crate::endpoints::options::{Query, is_pretty};
+use crate::endpoints::origin::Origin;
 use crate::endpoints::{Context, Request, Response, deadline, protobuf};
 use crate::handlers::authorization::require;
 use crate::handlers::{Core, nonresource, subresources, verbs, work_estimator};
@@ -140,10 +141,10 @@ impl Core {
             query: &request.query,
             headers: &request.headers,
             remote: request.remote,
-            in_process: request.user.is_some(),
+            in_process: request.user.is_some() && request.remote.is_none(),
         };
         let known = request.user.clone();
-        let user = self
+        let (user, impersonator) = self
             .identify(known, &received, request.peer.as_ref(), &info, record)
             .await?;
         *classified = self.classify(&user, &info, received.in_process);
@@ -167,6 +168,11 @@ impl Core {
             raw_query: request.query,
             query,
             user,
+            origin: Origin {
+                remote: request.remote,
+                impersonator,
+                undo: request.undo,
+            },
             accepted: Accepted::default(),
             headers: request.headers,
             fence: request.fence,
@@ -288,7 +294,7 @@ impl Core {
         Ok(response)
     }
 
-    /// Finds out who asks, and begins the record where the audit policy wants one.
+    /// Returns who asks and who impersonates that user, if anyone does. Begins the record where the audit policy wants one.
     async fn identify(
         &self,
         known: Option<Arc<UserInfo>>,
@@ -296,27 +302,31 @@ impl Core {
         peer: Option<&PeerCertificates>,
         info: &RequestInfo,
         record: &mut Option<Box<Record>>,
-    ) -> Result<Arc<UserInfo>, Status> {
+    ) -> Result<(Arc<UserInfo>, Option<Arc<UserInfo>>), Status> {
         let begin = |user: Option<&Arc<UserInfo>>| {
             let audit = self.audit.as_ref()?;
             audit.begin(user, info, received)
         };
-        if let Some(user) = known {
-            *record = begin(Some(&user));
-            return Ok(user);
-        }
-        let started = Instant::now();
-        let found = self
-            .authenticator
-            .authenticate(received.headers, peer, info)
-            .await;
-        authentication::authenticated(&found, started);
-        let found = found.and_then(|user| {
-            user.map(Arc::new)
-                .ok_or_else(|| Status::unauthorized("Unauthorized"))
-        });
+        let found = match known {
+            Some(user) => Ok(user),
+            None => {
+                let started = Instant::now();
+                let found = self
+                    .authenticator
+                    .authenticate(received.headers, peer, info)
+                    .await;
+                authentication::authenticated(&found, started);
+                found.and_then(|user| {
+                    user.map(Arc::new)
+                        .ok_or_else(|| Status::unauthorized("Unauthorized"))
+                })
+            }
+        };
         *record = begin(found.as_ref().ok());
         let user = found?;
+        if received.in_process {
+            return Ok((user, None));
+        }
         let other = self
             .impersonation
             .impersonate(&user, received.headers, info)
@@ -324,7 +334,10 @@ impl Core {
         if let (Some(record), Some(other)) = (record, &other) {
             record.set_impersonated_user(other);
         }
-        Ok(other.map_or(user, Arc::new))
+        Ok(match other {
+            Some(other) => (Arc::new(other), Some(user)),
+            None => (user, None),
+        })
     }
 
     fn body_as_json(&self, cx: &Context, body: &[u8]) -> Option<Value> {

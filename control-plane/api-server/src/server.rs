@@ -31,6 +31,7 @@ use crate::endpoints::heavy::HeavyWork;
 use crate::handlers::Core;
 use crate::handlers::resource_metrics::Scraper;
 use crate::loopback::Loopback;
+use crate::loopback::host::ExtensionHost;
 use crate::metrics::Metrics;
 use crate::registry::crd::Crds;
 use crate::registry::reader::CacheReader;
@@ -149,7 +150,7 @@ impl ApiServer {
             stop: drained.child_token(),
             drained,
         });
-        backend.fill(core.clone());
+        connect(&core, &backend, &reader);
         watch_extensions(&core, &backend, built_in, &tasks).await;
         retry_while_unavailable(|| bootstrap(&core)).await?;
         start_flow_control(&core, &backend, &reader, &tasks).await;
@@ -224,6 +225,19 @@ impl ApiServer {
         if let Some(audit) = &self.core.audit {
             audit.flush().await;
         }
+    }
+}
+
+/// Hands the server to the parts that were made before it.
+fn connect(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>) {
+    backend.fill(core.clone());
+    let host = Arc::new(ExtensionHost {
+        core: core.clone(),
+        backend: backend.clone(),
+        reader: reader.clone(),
+    });
+    for extension in &core.extensions {
+        extension.start(host.clone());
     }
 }
 

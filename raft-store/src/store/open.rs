@@ -97,6 +97,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, OpenError> {
     Ok(Store {
         inner: Arc::new(inner),
         uses_reserve: false,
+        extra_request_bytes: 0,
         auth_version: crate::mvcc::auth::TRUSTED,
     })
 }

@@ -17,6 +17,7 @@ use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::endpoints::connection::ConnectionGuard;
 use crate::endpoints::negotiation::Accepted;
 use crate::endpoints::options::Query;
+use crate::endpoints::origin::{Origin, Undo};
 
 /// A request before anything is known of it but its head.
 pub(crate) struct Request {
@@ -30,10 +31,11 @@ pub(crate) struct Request {
     /// Whom the connection is with; none for callers in the process.
     pub remote: Option<IpAddr>,
     pub connection: Option<ConnectionGuard>,
-    /// The user, where the caller is in the process and known.
+    /// The user, where the caller is in the process or was authenticated before.
     pub user: Option<Arc<UserInfo>>,
     pub fence: Option<Bytes>,
     pub upgrade: Option<OnUpgrade>,
+    pub undo: Option<Arc<Undo>>,
 }
 
 /// What the verbs know of the request that they serve.
@@ -43,6 +45,7 @@ pub(crate) struct Context {
     pub raw_query: String,
     pub query: Query,
     pub user: Arc<UserInfo>,
+    pub origin: Origin,
     pub accepted: Accepted,
     pub headers: HeaderMap,
     pub fence: Option<Bytes>,
@@ -66,6 +69,7 @@ impl Context {
             raw_query: self.raw_query.clone(),
             query: self.query.clone(),
             user: self.user.clone(),
+            origin: self.origin.clone(),
             accepted: self.accepted,
             headers: self.headers.clone(),
             fence: self.fence.clone(),

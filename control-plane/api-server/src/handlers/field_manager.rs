@@ -47,6 +47,9 @@ pub(crate) fn track(
     current: &Value,
     mut object: Value,
 ) -> Value {
+    if cx.origin.keeps_managers() {
+        return object;
+    }
     if current.field(&MANAGED_FIELDS).is_none() {
         // What a client says of them counts for nothing.
         object.remove_field(&MANAGED_FIELDS);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::Status;
+use bytes::Bytes;
 use futures::StreamExt;
 use http::StatusCode;
 use serde_json::json;
@@ -48,18 +49,7 @@ const TABLE: &[(&str, Handler)] = &[
 /// 404 for paths without a handler, 405 for methods other than GET.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
     if let Some((extension, rest)) = extension(core, &cx.info.path) {
-        if cx.query.watch && cx.info.verb == "get" && rest.is_empty() {
-            return watch(core, &cx, extension.as_ref()).await;
-        }
-        let request = ExtensionRequest {
-            user: &cx.user,
-            method: &cx.method,
-            rest,
-            headers: &cx.headers,
-            body: body.read().await?,
-        };
-        let response = flow_control::release_while(extension.call(request)).await?;
-        return Ok(Response::json(StatusCode::OK, response.to_string()));
+        return call_extension(core, &cx, extension.as_ref(), rest, body).await;
     }
     let path = cx.info.path.clone();
     let path = path.trim_end_matches('/');
@@ -104,12 +94,45 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
 }
 
 /// Whose path it is, and what follows.
-fn extension<'a>(core: &'a Core, path: &'a str) -> Option<(&'a Arc<dyn Extension>, &'a str)> {
+pub(super) fn extension<'a>(
+    core: &'a Core,
+    path: &'a str,
+) -> Option<(&'a Arc<dyn Extension>, &'a str)> {
     core.extensions.iter().find_map(|extension| {
         let rest = path.strip_prefix(extension.path())?;
         let below = rest.is_empty() || rest.starts_with('/');
         below.then(|| (extension, rest.trim_matches('/')))
     })
+}
+
+pub(super) async fn call_extension(
+    core: &Core,
+    cx: &Context,
+    extension: &dyn Extension,
+    rest: &str,
+    body: RequestBody,
+) -> Result<Response, Status> {
+    if cx.query.watch && cx.info.verb == "get" && rest.is_empty() {
+        return watch(core, cx, extension).await;
+    }
+    let call = extension.call(ExtensionRequest {
+        user: &cx.user,
+        origin: &cx.origin,
+        info: &cx.info,
+        method: &cx.method,
+        query: &cx.raw_query,
+        rest,
+        headers: &cx.headers,
+        body: body.read().await?,
+    });
+    if !cx.info.is_resource {
+        let response = flow_control::release_while(call).await?;
+        return Ok(Response::json(StatusCode::OK, response.to_string()));
+    }
+    // A stream stays out of the audit log. This response may quote Secrets, of which a policy could not know.
+    let json = Bytes::from(call.await?.to_string());
+    let body = ResponseBody::Stream(Box::pin(futures::stream::iter([Ok(json)])));
+    Ok(Response::new(StatusCode::OK, JSON, body))
 }
 
 /// It counts among the user's watches.

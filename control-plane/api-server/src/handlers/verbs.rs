@@ -27,7 +27,7 @@ use crate::aggregator;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::negotiation::{Accepted, Offered};
 use crate::endpoints::{Context, Response, warnings};
-use crate::handlers::{Core, subresources, virtual_resources};
+use crate::handlers::{Core, nonresource, subresources, virtual_resources};
 use crate::registry::Resource;
 
 pub(crate) use delete::delete_object;
@@ -40,6 +40,16 @@ pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object}
 /// # Errors
 /// The `Status` that the client gets.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
+    if let Some((extension, rest)) = nonresource::extension(core, &cx.info.path) {
+        return Box::pin(nonresource::call_extension(
+            core,
+            &cx,
+            extension.as_ref(),
+            rest,
+            body,
+        ))
+        .await;
+    }
     if let Some(remote) = core.aggregator.remote_for(&cx.info) {
         return Box::pin(aggregator::proxy(&cx, &remote, body)).await;
     }

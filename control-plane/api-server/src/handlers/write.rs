@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::endpoints::Context;
 use crate::handlers::Core;
+use crate::handlers::extension::Write;
 use crate::registry::Resource;
 use crate::storage::cache::{CachedObject, with_resource_version};
 use crate::storage::codec::{decode, encode};
@@ -76,17 +77,58 @@ pub(crate) async fn is_stored(
     }
 }
 
-/// Puts an object that is at `expected` (0: does not exist).
+/// What extensions add to the transaction of a write.
+async fn recorded(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    current: Option<&CachedObject>,
+    after: Option<&[u8]>,
+) -> Result<Vec<Op>, Status> {
+    // A webhook has converted `current`. If the store has a newer object by now, the transaction fails anyway.
+    let unconverted = match current.filter(|_| resource.view.is_some()) {
+        Some(current) => {
+            core.store
+                .get(&storage_key(resource, &current.key)?)
+                .await
+                .map_err(from_store)?
+                .0
+        }
+        None => None,
+    };
+    let unconverted = unconverted.as_ref().map(|entry| &*entry.value);
+    let cached = current.map(CachedObject::json);
+    let write = Write {
+        user: &cx.user,
+        origin: &cx.origin,
+        info: &cx.info,
+        headers: &cx.headers,
+        kind: &resource.kind,
+        before: unconverted.or(cached.as_ref().map(|json| &json[..])),
+        after,
+    };
+    Ok(core
+        .extensions
+        .iter()
+        .flat_map(|extension| extension.record(&write))
+        .collect())
+}
+
+/// Puts an object in place of `current`, or where there is none.
 pub(crate) async fn put(
     core: &Core,
     cx: &Context,
     resource: &Resource,
     key: &str,
-    expected: Revision,
+    current: Option<&CachedObject>,
     value: Bytes,
     mut extra_ops: ExtraOps,
 ) -> Result<Outcome, Status> {
     let stored_at = storage_key(resource, key)?;
+    let expected = current.map_or(0, |current| current.revision);
+    extra_ops
+        .ops
+        .extend(recorded(core, cx, resource, current, Some(&value)).await?);
     let lease = match resource.stored("write")?.prefix == EVENTS_PREFIX {
         true => core
             .event_leases
@@ -124,8 +166,11 @@ pub(crate) async fn delete(
     cx: &Context,
     resource: &Resource,
     object: &CachedObject,
-    extra_ops: ExtraOps,
+    mut extra_ops: ExtraOps,
 ) -> Result<Outcome, Status> {
+    extra_ops
+        .ops
+        .extend(recorded(core, cx, resource, Some(object), None).await?);
     let stored_at = storage_key(resource, &object.key)?;
     let op = Op::Delete {
         key: stored_at.clone(),

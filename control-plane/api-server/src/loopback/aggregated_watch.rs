@@ -223,6 +223,7 @@ impl Reflector {
             user: Some(self.user.clone()),
             fence: None,
             upgrade: None,
+            undo: None,
         };
         succeeded(self.core.handle(request).await?).await
     }

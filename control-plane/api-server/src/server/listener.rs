@@ -233,6 +233,7 @@ async fn respond(
         user: None,
         fence: None,
         upgrade,
+        undo: None,
     };
     let mut response = core.respond(request).await;
     if accepts_gzip {

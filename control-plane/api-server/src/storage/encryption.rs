@@ -27,8 +27,11 @@ pub use offline::decrypt_entries;
 /// The root key's file below `DATA_DIR/server`, mode 600, equal on all masters.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
 
+const SECRETS_PREFIX: &str = "/registry/secrets/";
+/// Where the journal keeps earlier states of Secrets.
+pub const HISTORY_SECRETS_PREFIX: &str = "/xebec-history/secrets/";
 /// Key prefixes whose values are encrypted, as Kubernetes recommends at the least.
-const ENCRYPTED_PREFIXES: &[&str] = &["/registry/secrets/"];
+const ENCRYPTED_PREFIXES: &[&str] = &[SECRETS_PREFIX, HISTORY_SECRETS_PREFIX];
 /// Where the encrypted data keys are stored: outside what the caches read.
 const RING_KEY: &str = "/xebec/encryption-keys";
 
@@ -63,6 +66,11 @@ fn is_encrypted(key: &[u8]) -> bool {
     ENCRYPTED_PREFIXES
         .iter()
         .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+/// A key rotation by 0.3, after a rollback, leaves such values unreadable. That must block nothing else.
+fn is_history(key: &[u8]) -> bool {
+    key.starts_with(HISTORY_SECRETS_PREFIX.as_bytes())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::storage::cache::FeedError;
 use crate::storage::store::{REQUEST_BYTES_LIMIT, StoreError};
 
 /// A failure of the store; a caller that knows better (an expired continue token) looks at the error first.
-pub(crate) fn from_store(error: StoreError) -> Status {
+pub fn from_store(error: StoreError) -> Status {
     match error {
         StoreError::Compacted { .. } => Status::list_expired(),
         StoreError::FutureRevision(revision) => Status::too_large_resource_version(revision, 0, 1),

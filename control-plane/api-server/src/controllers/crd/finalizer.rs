@@ -24,6 +24,7 @@ use crate::controllers::bootstrap::itself;
 use crate::endpoints::Context;
 use crate::endpoints::negotiation::Accepted;
 use crate::endpoints::options::Query;
+use crate::endpoints::origin::Origin;
 use crate::handlers::{Core, verbs};
 use crate::registry::Resource;
 use crate::registry::crd::CrdInfo;
@@ -243,6 +244,7 @@ fn context(resource: &Resource, object: &CachedObject) -> Context {
             groups: user.groups.clone(),
             ..UserInfo::default()
         }),
+        origin: Origin::default(),
         accepted: Accepted::default(),
         headers: HeaderMap::new(),
         fence: None,

@@ -246,7 +246,7 @@ async fn take_from_budget(
         cx,
         &budgets,
         &budget.key,
-        budget.revision,
+        Some(&budget),
         value,
         Default::default(),
     );

@@ -44,6 +44,9 @@ pub(super) async fn create_object(
     mut object: Value,
     dry_run: bool,
 ) -> Result<Bytes, Status> {
+    if cx.origin.keeps_managers() {
+        return Box::pin(create_applied(core, cx, resource, object, dry_run)).await;
+    }
     let attributes =
         admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
     if !core.reads_whole_object(&attributes)
@@ -130,9 +133,10 @@ async fn insert(
     for field in &empty {
         field.put_back(&mut object, None);
     }
-    prepare::create(resource, &mut object, api_machinery::new_uid())?
+    prepare::create(resource, &mut object, cx.origin.uid())?
         .into_iter()
         .for_each(|sentence| cx.warn(sentence));
+    cx.origin.restore_state(&mut object);
     resource.forget_empty(&mut object, &empty);
     attributes.name = object.name().to_owned();
     let mut stored = admission_chain::show(&mut attributes, resource, object);
@@ -152,7 +156,7 @@ async fn insert(
         if dry_run {
             return tried(core, resource, &key, &name, value).await;
         }
-        match write::put(core, cx, resource, &key, 0, value, extra_ops).await? {
+        match write::put(core, cx, resource, &key, None, value, extra_ops).await? {
             Outcome::Done(json) => return Ok(json),
             Outcome::ExtraCompareFailed => continue,
             Outcome::Changed(_) | Outcome::Unchanged => {}

@@ -273,7 +273,7 @@ pub(super) async fn carry_out(
                 cx,
                 resource,
                 &current.key,
-                current.revision,
+                Some(current),
                 value,
                 extra_ops,
             )

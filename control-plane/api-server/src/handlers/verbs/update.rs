@@ -255,7 +255,9 @@ async fn attempt_update(
         admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
     let json = current.json();
     let draft = match change {
-        Change::Update(make) if !core.reads_whole_object(&attributes) => {
+        Change::Update(make)
+            if !core.reads_whole_object(&attributes) && !cx.origin.keeps_managers() =>
+        {
             Draft::unparsed(cx, resource, path, make, &json)
         }
         _ => None,
@@ -301,8 +303,16 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    let (key, revision) = (&current.key, current.revision);
-    write::put(core, cx, resource, key, revision, value, extra_ops).await
+    write::put(
+        core,
+        cx,
+        resource,
+        &current.key,
+        Some(current),
+        value,
+        extra_ops,
+    )
+    .await
 }
 
 /// An apply whose only change the defaults have undone, as in an atomic struct, is no write.

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use super::encrypted_store::decode;
-use super::{EncryptionError, RING_KEY, is_encrypted};
+use super::{EncryptionError, RING_KEY, is_encrypted, is_history};
 use crate::storage::store::Entry;
 
-/// Decrypts all entries of a store in place. Without the root key's file it removes the encrypted ones instead.
+/// Decrypts all entries of a store in place, and drops the history of Secrets.
+/// Without the root key's file it removes the encrypted ones instead.
 ///
 /// # Errors
 /// When the root key is another one, or a value cannot be decrypted.
@@ -14,6 +15,7 @@ pub fn decrypt_entries(
     entries: &mut Vec<Entry>,
     root_path: Option<&Path>,
 ) -> Result<(), EncryptionError> {
+    entries.retain(|entry| !is_history(&entry.key));
     let ring = entries.iter().find(|entry| entry.key == RING_KEY);
     let Some((ring, root_path)) = ring.zip(root_path) else {
         entries.retain(|entry| !is_encrypted(&entry.key));

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::encrypted_store::EncryptedStore;
 use super::key_ring::KeyRing;
 use super::transformer::parts;
-use super::{ENCRYPTED_PREFIXES, EncryptionError};
+use super::{ENCRYPTED_PREFIXES, EncryptionError, SECRETS_PREFIX, is_history};
 use crate::storage::store::{Compare, Entry, KeyRange, Op, Revision, Store, Txn};
 
 /// Entries that one read fetches.
@@ -44,17 +44,15 @@ impl EncryptedStore {
         let ring = self.refresh().await?;
         let at = self.inner().read_index().await?;
         let mut values = BTreeMap::new();
-        for prefix in ENCRYPTED_PREFIXES {
-            let mut pages = Pages::new(prefix, at);
-            while let Some(page) = pages.next(self).await? {
-                for entry in page {
-                    let name = match parts(&entry.value) {
-                        Ok(Some((name, _))) => name,
-                        Ok(None) => "identity",
-                        Err(_) => "unknown",
-                    };
-                    *values.entry(name.to_owned()).or_default() += 1;
-                }
+        let mut pages = Pages::new(SECRETS_PREFIX, at);
+        while let Some(page) = pages.next(self).await? {
+            for entry in page {
+                let name = match parts(&entry.value) {
+                    Ok(Some((name, _))) => name,
+                    Ok(None) => "identity",
+                    Err(_) => "unknown",
+                };
+                *values.entry(name.to_owned()).or_default() += 1;
             }
         }
         let state = |at: usize, unused: bool| match (at, unused) {
@@ -134,8 +132,14 @@ impl EncryptedStore {
 
     /// Unless somebody else has written it since: then it is encrypted under the new key already.
     async fn write_again(&self, entry: Entry) -> Result<(), EncryptionError> {
-        let plain = match self.ring().decrypt(&entry.key, &entry.value) {
-            Ok(plain) => plain,
+        let key = entry.key.clone();
+        let op = match self.ring().decrypt(&entry.key, &entry.value) {
+            Ok(value) => Op::Put {
+                key,
+                value,
+                lease: entry.lease,
+            },
+            Err(_) if is_history(&key) => Op::Delete { key },
             Err(error) => {
                 let key = String::from_utf8_lossy(&entry.key);
                 return Err(EncryptionError::Ring(format!("{key}: {error}")));
@@ -143,14 +147,10 @@ impl EncryptedStore {
         };
         let txn = Txn {
             compares: vec![Compare::ModRevision {
-                key: entry.key.clone(),
+                key: entry.key,
                 revision: entry.mod_revision,
             }],
-            then: vec![Op::Put {
-                key: entry.key,
-                value: plain,
-                lease: entry.lease,
-            }],
+            then: vec![op],
             ..Txn::default()
         };
         self.txn(txn).await?;

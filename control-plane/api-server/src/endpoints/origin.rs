@@ -1,0 +1,56 @@
+//! Where a request comes from, beside its user.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api_machinery::ObjectMutExt;
+use auth::UserInfo;
+use serde_json::Value;
+
+use crate::storage::store::Revision;
+
+/// The default is that of a part of this process, such as a controller.
+#[derive(Clone, Debug, Default)]
+pub struct Origin {
+    /// The other end of the connection.
+    pub remote: Option<IpAddr>,
+    /// Who was authenticated, if the request impersonates another user.
+    pub impersonator: Option<Arc<UserInfo>>,
+    pub undo: Option<Arc<Undo>>,
+}
+
+/// Marks a write that undoes a change, and holds what no client can set. It never comes from the network.
+#[derive(Clone, Debug, Default)]
+pub struct Undo {
+    /// The revision of that change.
+    pub change: Revision,
+    /// The object's `managedFields` are stored as they are sent.
+    pub keeps_managers: bool,
+    /// What a new object gets in place of the values with which all others begin.
+    pub uid: Option<String>,
+    pub generation: Option<i64>,
+    pub status: Option<Value>,
+}
+
+impl Origin {
+    pub(crate) fn keeps_managers(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.keeps_managers)
+    }
+
+    /// The UID of an object that the request creates.
+    pub(crate) fn uid(&self) -> String {
+        let restored = self.undo.as_ref().and_then(|undo| undo.uid.clone());
+        restored.unwrap_or_else(api_machinery::new_uid)
+    }
+
+    /// Gives a new object the generation and the status that it had before its deletion.
+    pub(crate) fn restore_state(&self, object: &mut Value) {
+        let Some(undo) = &self.undo else { return };
+        if let Some(generation) = undo.generation {
+            object.set(&["metadata", "generation"], generation);
+        }
+        if let Some(status) = &undo.status {
+            object.set(&["status"], status.clone());
+        }
+    }
+}

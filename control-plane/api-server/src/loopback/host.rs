@@ -1,0 +1,112 @@
+//! The API server as its extensions see it.
+
+use std::sync::Arc;
+
+use api_client::{Backend, ObjectReader};
+use api_machinery::{Kind, Status};
+use async_trait::async_trait;
+use auth::{RequestInfo, UserInfo};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderName, USER_AGENT};
+use http::{HeaderMap, Method};
+
+use crate::endpoints::body::RequestBody;
+use crate::endpoints::origin::Undo;
+use crate::endpoints::{JSON, Request};
+use crate::handlers::Core;
+use crate::handlers::extension::{ExtensionRequest, Host};
+use crate::proxy::succeeded;
+use crate::storage::store::Store;
+
+pub(crate) struct ExtensionHost {
+    pub core: Arc<Core>,
+    pub backend: Arc<dyn Backend>,
+    pub reader: Arc<dyn ObjectReader>,
+}
+
+/// Whether a header says who calls, for impersonation or for the audit log.
+fn describes_caller(name: &HeaderName) -> bool {
+    name == USER_AGENT || name == "x-forwarded-for" || name.as_str().starts_with("impersonate-")
+}
+
+#[async_trait]
+impl Host for ExtensionHost {
+    fn store(&self) -> &dyn Store {
+        self.core.store.as_ref()
+    }
+
+    fn backend(&self) -> Arc<dyn Backend> {
+        self.backend.clone()
+    }
+
+    fn reader(&self) -> &dyn ObjectReader {
+        self.reader.as_ref()
+    }
+
+    fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
+        let served = self.core.registry.snapshot();
+        let found = served.table.iter().filter(|kind| test(kind));
+        found
+            .min_by_key(|kind| (kind.is_custom(), !kind.group.is_empty()))
+            .cloned()
+    }
+
+    fn count(&self, group: &str, plural: &str) -> usize {
+        let resource = self.core.registry.preferred(group, plural);
+        resource
+            .and_then(|resource| Some(resource.source()?.len()))
+            .unwrap_or(0)
+    }
+
+    async fn allows(&self, caller: &ExtensionRequest<'_>, info: &RequestInfo) -> bool {
+        // Impersonation may be limited to some verbs and resources.
+        if let Some(user) = &caller.origin.impersonator
+            && self
+                .core
+                .impersonation
+                .impersonate(user, caller.headers, info)
+                .await
+                .is_err()
+        {
+            return false;
+        }
+        self.core
+            .authorizer
+            .authorize_async(caller.user, info)
+            .await
+            .is_allowed()
+    }
+
+    async fn write_as(
+        &self,
+        caller: &ExtensionRequest<'_>,
+        method: Method,
+        path: String,
+        body: Bytes,
+        undo: Undo,
+    ) -> Result<(), Status> {
+        let described = caller
+            .headers
+            .iter()
+            .filter(|(name, _)| describes_caller(name));
+        let mut headers =
+            HeaderMap::from_iter(described.map(|(name, value)| (name.clone(), value.clone())));
+        headers.insert(CONTENT_TYPE, JSON);
+        let authenticated = caller.origin.impersonator.clone();
+        let request = Request {
+            method,
+            path,
+            query: String::new(),
+            headers,
+            body: RequestBody::Ready(body),
+            peer: None,
+            remote: caller.origin.remote,
+            connection: None,
+            user: Some(authenticated.unwrap_or_else(|| Arc::new(UserInfo::clone(caller.user)))),
+            fence: None,
+            upgrade: None,
+            undo: Some(Arc::new(undo)),
+        };
+        succeeded(self.core.handle(request).await?).await.map(drop)
+    }
+}
