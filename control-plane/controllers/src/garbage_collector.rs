@@ -161,13 +161,19 @@ impl GarbageCollector {
         if is_elsewhere {
             self.warn_of_namespace(dependent, reference);
         }
+        let owner = Identity::of_owner(reference, namespace);
         match watched {
             Some(Phase::DeletingDependents) => {}
             Some(_) => return Ok(Hold::Solid),
-            None if is_absent => return Ok(Hold::Dangling),
+            // An undo brings an owner back with its UID, which the graph may not show yet. Pods are many, and are replaced.
+            None if is_absent
+                && (dependent.kind == "Pod"
+                    || matches!(self.objects.get(&owner).await, Ok(None))) =>
+            {
+                return Ok(Hold::Dangling);
+            }
             None => {}
         }
-        let owner = Identity::of_owner(reference, namespace);
         Ok(match self.objects.find_owner(&owner).await? {
             Owner::Exists(found) if Phase::of(&found) == Phase::DeletingDependents => Hold::Waiting,
             Owner::Exists(_) => Hold::Unwatched,

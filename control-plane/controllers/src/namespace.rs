@@ -97,7 +97,8 @@ impl Controller for NamespaceController {
             Err(status) if is_not_found(&status) => return Ok(()),
             result => result?,
         };
-        if namespace.uid() != cached.uid() || !is_held(&namespace) {
+        // An undo brings a namespace back with its UID.
+        if namespace.uid() != cached.uid() || !namespace.is_deleting() || !is_held(&namespace) {
             return Ok(());
         }
         let namespace = self.set_terminating(namespace).await?;
