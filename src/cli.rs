@@ -13,6 +13,7 @@ pub mod etcd_line;
 pub mod explain_connection;
 mod feature_gates;
 mod help;
+pub mod history;
 pub mod import;
 pub mod inflight;
 pub mod install;
@@ -144,6 +145,14 @@ pub enum Command {
     SecretsEncrypt(secrets_encrypt::SecretsEncryptArgs),
     /// Show and rotate the cluster's CA, its service-account key and the masters' certificates.
     Certificate(certificate::CertificateArgs),
+    /// Show who changed what and when: for an object, a namespace or the cluster.
+    ///
+    /// The newest change comes first. Leases, Events, status updates and the routine work of controllers are not recorded.
+    History(history::HistoryArgs),
+    /// Undo an object's last change, or a deletion with all that it took along.
+    ///
+    /// Shows the plan and asks. It overwrites nothing newer without --overwrite, and can be repeated after an interruption.
+    Undo(history::UndoArgs),
     /// Show the cluster at a glance: API, nodes, certificates, and all problems with their fixes.
     Status(StatusArgs),
     /// Open a live, read-only page of the cluster in the browser.
@@ -302,6 +311,8 @@ pub struct ServerArgs {
     pub scheduler_config: Option<SchedulerConfiguration>,
     #[command(flatten, next_help_heading = "API Priority and Fairness")]
     pub inflight: inflight::InflightArgs,
+    #[command(flatten, next_help_heading = "History")]
+    pub journal: history::JournalArgs,
     #[command(flatten, next_help_heading = "Network")]
     pub network: network::NetworkArgs,
     #[command(flatten)]

@@ -10,6 +10,7 @@ mod envtest;
 mod etcd_client;
 mod explain_connection;
 mod halt;
+mod history;
 mod import;
 mod install;
 mod local_master;
@@ -67,6 +68,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),
+        Command::History(args) => runtime()?.block_on(history::run(args)),
+        Command::Undo(args) => runtime()?.block_on(history::undo::run(args)),
         Command::Ui(args) => runtime()?.block_on(ui::run(args)),
         Command::Report(args) => runtime()?.block_on(report::run(args)),
         Command::ExplainConnection(args) => runtime()?.block_on(explain_connection::run(args)),

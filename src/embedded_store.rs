@@ -166,7 +166,21 @@ fn event(event: &store::Event) -> StoreEvent {
     }
 }
 
+/// What the journal has added to a transaction. It does not count against the limit on an object's size.
+fn journal_bytes(txn: &Txn) -> usize {
+    /// More than the encoding of an operation adds.
+    const OVERHEAD: usize = 32;
+    let sizes = txn.then.iter().map(|op| match op {
+        Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => {
+            key.len() + value.len() + OVERHEAD
+        }
+        _ => 0,
+    });
+    sizes.sum()
+}
+
 async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
+    let member = member.with_extra_request_bytes(journal_bytes(&txn));
     let request = store::TxnRequest {
         compare: txn.compares.into_iter().map(compare).collect(),
         success: txn.then.into_iter().map(operation).collect(),

@@ -10,10 +10,13 @@ const GROUPS: [(&str, &str); 6] = [
         "Set up",
         "check install token upgrade import migrate uninstall",
     ),
-    ("Diagnose", "status ui report explain-connection ctr crictl"),
+    (
+        "Diagnose",
+        "status history ui report explain-connection ctr crictl",
+    ),
     (
         "Maintain",
-        "member snapshot cluster certificate secrets-encrypt halt",
+        "undo member snapshot cluster certificate secrets-encrypt halt",
     ),
     ("Run in the foreground", "server agent witness store"),
     ("Test", "run envtest"),
@@ -80,6 +83,10 @@ xebec certificate rotate-ca
 xebec certificate rotate-service-account-key
 xebec status
 xebec status --context edge-1 -o json
+xebec history -n shop --since 2h
+xebec history deployment/web
+xebec undo namespace/shop
+xebec undo --change 4711 --yes
 xebec ui --port 8001 --no-browser
 xebec report --namespace shop
 xebec explain-connection shop/web shop/db --port 5432

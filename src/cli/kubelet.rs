@@ -13,6 +13,8 @@ mod translate;
 mod unsupported;
 mod values;
 
+pub(super) use values::size;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

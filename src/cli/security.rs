@@ -158,6 +158,7 @@ impl Security {
             "--*-admission-plugins or --admission-control-config-file",
             &options.admission,
         );
+        at_start.add_unless_default("--history-*", &server.journal);
         Ok(Self {
             options,
             audit,

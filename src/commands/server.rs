@@ -5,6 +5,7 @@
 mod addons;
 mod address;
 mod api_vip;
+mod journal;
 mod lifetime;
 mod own_node;
 mod pre_shared;
@@ -292,6 +293,8 @@ async fn start(
     };
     let mut extensions =
         extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
+    let history = journal::new(args, &store, &versions);
+    extensions.push(history.clone());
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
     config.local_storage &= !record.disable_local_storage;
@@ -321,6 +324,7 @@ async fn start(
         }
     };
     pre_shared::start(issuer, &control_plane, pki.clone(), health, lifetime);
+    journal::maintain(history, health, lifetime);
     masters::warn_about_two(&store);
     show_metrics(&store, front, living, &control_plane, identified, lifetime);
     // Not before the store holds the cluster's keys.

@@ -100,7 +100,7 @@ pub(super) fn interval(text: &str, least_seconds: u64) -> Result<Duration> {
     Ok(interval)
 }
 
-pub(super) fn size(text: &str) -> Result<u64> {
+pub fn size(text: &str) -> Result<u64> {
     let bytes = Quantity::parse(text).ok().map(Quantity::value);
     // "10m" is a hundredth of a byte.
     let bytes = bytes.filter(|bytes| *bytes >= 1024);

@@ -1,0 +1,263 @@
+//! The requests and responses of the history's API. docs/history.md lists the routes.
+
+use std::net::IpAddr;
+
+use api_client::escape;
+use api_machinery::{Status, Timestamp};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const GROUP: &str = "history.xebec.io";
+pub(crate) const PATH: &str = "/apis/history.xebec.io/v1";
+pub const CHANGES: &str = "changes";
+pub const UNDOS: &str = "undos";
+
+/// The parameters of all routes. Each route ignores those of the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Query {
+    /// As kubectl takes it: `deploy`, `Deployment` or `deployments.apps`.
+    pub resource: Option<String>,
+    pub name: Option<String>,
+    /// The ID of one change.
+    pub change: Option<u64>,
+    pub since: Option<Timestamp>,
+    /// Only changes with a lower ID.
+    pub before: Option<u64>,
+    pub limit: Option<usize>,
+    pub diff: bool,
+    pub show_secrets: bool,
+    pub dry_run: bool,
+    /// An undo replaces what was written since the change.
+    pub overwrite: bool,
+    /// An undo goes on without the objects that conflict or are rejected.
+    pub partial: bool,
+}
+
+impl Query {
+    pub(crate) fn parse(raw: &str) -> Result<Self, Status> {
+        fn read<T: std::str::FromStr>(
+            key: &str,
+            text: &str,
+            expected: &str,
+        ) -> Result<Option<T>, Status> {
+            let invalid = |_| Status::bad_request(format!("{key}: {text:?} is not {expected}"));
+            text.parse().map(Some).map_err(invalid)
+        }
+        let mut query = Self::default();
+        for (key, text) in auth::query_pairs(raw) {
+            let flag = api_machinery::query_bool(&text);
+            match &*key {
+                "resource" => query.resource = Some(text.into_owned()),
+                "name" => query.name = Some(text.into_owned()),
+                "change" => query.change = read(&key, &text, "the ID of a change")?,
+                "since" => query.since = read(&key, &text, "a time such as 2030-01-02T15:04:05Z")?,
+                "before" => query.before = read(&key, &text, "the ID of a change")?,
+                "limit" => query.limit = read(&key, &text, "a number")?,
+                "diff" => query.diff = flag,
+                "showSecrets" => query.show_secrets = flag,
+                "dryRun" => query.dry_run = true,
+                "overwrite" => query.overwrite = flag,
+                "partial" => query.partial = flag,
+                "timeout" => {}
+                // A misspelt filter would widen a purge.
+                _ => return Err(Status::bad_request(format!("unknown parameter {key:?}"))),
+            }
+        }
+        Ok(query)
+    }
+
+    /// The URL of [`CHANGES`] or [`UNDOS`], in a namespace or in the whole cluster.
+    pub fn url(&self, namespace: Option<&str>, route: &str) -> String {
+        let flag = |is_set: bool| is_set.then(|| "true".to_owned());
+        let pairs = [
+            ("resource", self.resource.clone()),
+            ("name", self.name.clone()),
+            ("change", self.change.map(|id| id.to_string())),
+            ("since", self.since.map(|time| time.to_string())),
+            ("before", self.before.map(|id| id.to_string())),
+            ("limit", self.limit.map(|limit| limit.to_string())),
+            ("diff", flag(self.diff)),
+            ("showSecrets", flag(self.show_secrets)),
+            ("dryRun", self.dry_run.then(|| "All".to_owned())),
+            ("overwrite", flag(self.overwrite)),
+            ("partial", flag(self.partial)),
+        ];
+        let pairs = pairs
+            .into_iter()
+            .filter_map(|(key, text)| Some(format!("{key}={}", escape(&text?))));
+        let namespace = namespace.map(|name| format!("/namespaces/{}", escape(name)));
+        format!(
+            "{PATH}{}/{route}?{}",
+            namespace.unwrap_or_default(),
+            Vec::from_iter(pairs).join("&")
+        )
+    }
+}
+
+/// What a change did to its object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Action {
+    #[default]
+    Create,
+    Update,
+    /// The object was removed, or marked for deletion.
+    Delete,
+    /// A deleted namespace was removed, after all its objects.
+    Finalize,
+}
+
+/// One change of one object. The store holds it in this form too, so fields may only be added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Change {
+    /// The resourceVersion of the write.
+    pub id: u64,
+    pub time: Timestamp,
+    pub action: Action,
+    pub verb: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub subresource: String,
+    pub group: String,
+    pub resource: String,
+    pub kind: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub user: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impersonator: Option<String>,
+    /// The first word of the user agent.
+    pub client: String,
+    #[serde(rename = "sourceIP", skip_serializing_if = "Option::is_none")]
+    pub source_ip: Option<IpAddr>,
+    /// The object was deleted with its owner, its namespace or its CRD.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cascade: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_of: Option<u64>,
+    /// A unified diff of the object's YAML, if one was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
+}
+
+impl Change {
+    /// As kubectl prints it: `deployment.apps/web`.
+    pub fn object(&self) -> String {
+        let dot = if self.group.is_empty() { "" } else { "." };
+        format!(
+            "{}{dot}{}/{}",
+            self.kind.to_lowercase(),
+            self.group,
+            self.name
+        )
+    }
+
+    pub(crate) fn group_resource(&self) -> (&str, &str) {
+        (&self.group, &self.resource)
+    }
+}
+
+/// A page of changes, the newest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ChangeList {
+    pub items: Vec<Change>,
+    /// There are older changes.
+    pub more: bool,
+    /// Why the master records nothing now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Purged {
+    pub changes: usize,
+}
+
+/// What an undo does with one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Effect {
+    Restore,
+    Revert,
+    Overwrite,
+    Delete,
+    /// A restored object gets its owner references.
+    Link,
+    /// The object is already as the undo wants it.
+    Unchanged,
+    Skip,
+    /// The deletion is not over.
+    Wait,
+    Conflict,
+}
+
+impl Effect {
+    pub fn writes(self) -> bool {
+        matches!(
+            self,
+            Self::Restore | Self::Revert | Self::Overwrite | Self::Delete | Self::Link
+        )
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Step {
+    pub effect: Effect,
+    pub namespace: String,
+    /// As in [`Change::object`].
+    pub object: String,
+    pub note: String,
+    /// Why the write failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Failure {
+    pub message: String,
+    /// The same write may succeed later.
+    pub transient: bool,
+}
+
+/// The steps of an undo. Without `dryRun` they were run, unless one waits or blocks, and as far as the first that failed.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Plan {
+    pub change: Change,
+    pub steps: Vec<Step>,
+    pub warnings: Vec<String>,
+    /// A conflict keeps the undo from running.
+    pub blocked: bool,
+}
+
+impl Plan {
+    /// A namespace or CRD comes first in the plan, and itself waits for the later steps.
+    pub fn waits_for(&self) -> Option<&Step> {
+        self.steps.iter().rfind(|step| step.effect == Effect::Wait)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_is_read_as_it_was_written() {
+        let query = Query {
+            resource: Some("deploy".into()),
+            name: Some("a&b=c+d ü".into()),
+            change: Some(1),
+            since: Some(Timestamp::UNIX_EPOCH),
+            before: Some(2),
+            limit: Some(3),
+            diff: true,
+            show_secrets: true,
+            dry_run: true,
+            overwrite: true,
+            partial: true,
+        };
+        let url = query.url(Some("shop"), CHANGES);
+        assert_eq!(Query::parse(url.split_once('?').unwrap().1).unwrap(), query);
+        assert!(Query::parse("nmae=web").is_err() && Query::parse("since=1h").is_err());
+    }
+}

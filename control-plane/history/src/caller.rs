@@ -1,0 +1,139 @@
+//! A request to the history, and what its user may see.
+//!
+//! The API server has authorized only the URL. A request can reach entries of other scopes, so each entry is authorized again.
+
+use std::collections::HashMap;
+
+use api_machinery::{ObjectExt, Status};
+use api_server::{ExtensionRequest, Host};
+use auth::RequestInfo;
+
+use crate::api::{CHANGES, GROUP, Query};
+use crate::journal::Entry;
+
+/// Decisions that one request remembers.
+const DECISIONS_LIMIT: usize = 4096;
+
+pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {
+    Some(
+        host.reader()
+            .get("", "namespaces", "", name)?
+            .uid()
+            .to_owned(),
+    )
+}
+
+pub(crate) struct Caller<'a> {
+    pub host: &'a dyn Host,
+    pub request: &'a ExtensionRequest<'a>,
+    pub query: Query,
+    decisions: HashMap<String, bool>,
+}
+
+impl<'a> Caller<'a> {
+    pub async fn new(
+        host: &'a dyn Host,
+        request: &'a ExtensionRequest<'a>,
+    ) -> Result<Self, Status> {
+        let query = Query::parse(request.query)?;
+        // The cache then knows which namespace has a name now.
+        host.reader().get_latest("", "namespaces", "", "").await?;
+        Ok(Self {
+            host,
+            request,
+            query,
+            decisions: HashMap::new(),
+        })
+    }
+
+    pub async fn may(
+        &self,
+        verb: &'static str,
+        (group, resource): (&str, &str),
+        namespace: &str,
+        name: &str,
+    ) -> bool {
+        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+        let info = RequestInfo {
+            verb,
+            is_resource: true,
+            group: group.to_owned(),
+            version: "*".to_owned(),
+            resource: resource.to_owned(),
+            subresource: subresource.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            ..RequestInfo::default()
+        };
+        self.host.allows(self.request, &info).await
+    }
+
+    /// Requires a permission on the history's own resources.
+    pub async fn require(
+        &self,
+        verb: &'static str,
+        resource: &str,
+        namespace: &str,
+    ) -> Result<(), Status> {
+        if self.may(verb, (GROUP, resource), namespace, "").await {
+            return Ok(());
+        }
+        let place = match namespace {
+            "" => "at the cluster scope".to_owned(),
+            _ => format!("in the namespace {namespace:?}"),
+        };
+        let why = format!(
+            "User {:?} cannot {verb} resource {resource:?} in API group {GROUP:?} {place}",
+            self.request.user.name
+        );
+        Err(Status::forbidden(GROUP, resource, "", why))
+    }
+
+    /// The namespace whose RoleBindings count for an entry. For an entry of an earlier namespace of that name, none do.
+    pub fn authority<'e>(&self, entry: &'e Entry) -> &'e str {
+        match namespace_uid(self.host, entry.scope()) {
+            Some(uid) if uid == entry.namespace_uid => entry.scope(),
+            _ => "",
+        }
+    }
+
+    async fn sees(&mut self, entry: &Entry) -> bool {
+        let (namespace, resource) = (self.authority(entry), entry.change.group_resource());
+        self.remembered("list", (GROUP, CHANGES), namespace, "")
+            .await
+            && (self.remembered("get", resource, namespace, "").await
+                || self
+                    .remembered("get", resource, namespace, &entry.change.name)
+                    .await)
+    }
+
+    /// The entries that the user may see.
+    pub async fn visible(&mut self, entries: Vec<Entry>) -> Vec<Entry> {
+        let mut visible = Vec::new();
+        for entry in entries {
+            if self.sees(&entry).await {
+                visible.push(entry);
+            }
+        }
+        visible
+    }
+
+    async fn remembered(
+        &mut self,
+        verb: &'static str,
+        resource: (&str, &str),
+        namespace: &str,
+        name: &str,
+    ) -> bool {
+        let key = [verb, resource.0, resource.1, namespace, name].join("/");
+        if let Some(decision) = self.decisions.get(&key) {
+            return *decision;
+        }
+        let decision = self.may(verb, resource, namespace, name).await;
+        if self.decisions.len() == DECISIONS_LIMIT {
+            self.decisions.clear();
+        }
+        self.decisions.insert(key, decision);
+        decision
+    }
+}

@@ -1,0 +1,158 @@
+//! history: the journal of changes, and the API behind `xebec history` and `xebec undo` (docs/adr/0122).
+//!
+//! [`History`] is an extension of the API server. It adds its entries to the transaction of each write, and keeps none of them in
+//! memory.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`api`] | the requests and responses |
+//! | `record` | which writes are recorded |
+//! | `journal`, `states` | keys and values in the store |
+//! | `retention`, `trim` | what is dropped, and when |
+//! | `caller`, `selection` | what a request may see, and what it asks for |
+//! | `changes`, `diff` | listing and purging |
+//! | `undo` | planning and running an undo |
+
+pub mod api;
+mod caller;
+mod changes;
+mod diff;
+mod journal;
+mod record;
+mod retention;
+mod selection;
+mod states;
+mod trim;
+mod undo;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use api_machinery::{Status, Timestamp};
+use api_server::{Extension, ExtensionRequest, Host, Op, Write};
+use async_trait::async_trait;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use caller::Caller;
+pub use journal::PREFIX;
+
+/// How much the journal keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Zero turns the journal off.
+    pub age: Duration,
+    pub bytes: u64,
+}
+
+/// Why changes are not recorded now.
+#[derive(Debug, thiserror::Error)]
+pub enum Pause {
+    #[error("the journal is turned off by --history-retention 0")]
+    Off,
+    #[error("{0}")]
+    OlderMaster(String),
+    #[error("the datastore is close to its quota, or its disk is nearly full")]
+    LowSpace,
+}
+
+/// What is left of quota and disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Space {
+    Enough,
+    /// The journal stops growing. The next compaction may be all that it takes.
+    Scarce,
+    /// The journal shrinks.
+    Critical,
+}
+
+/// What the journal needs to know of the master on which it runs.
+pub trait Master: Send + Sync + 'static {
+    /// Asked before each entry, so it must be cheap.
+    fn pause(&self) -> Option<Pause>;
+
+    /// Asked every few seconds.
+    fn space(&self) -> Space;
+
+    fn is_leader(&self) -> bool;
+}
+
+/// The journal, as one master writes and serves it.
+pub struct History {
+    limits: Limits,
+    master: Box<dyn Master>,
+    host: OnceLock<Arc<dyn Host>>,
+    is_space_scarce: AtomicBool,
+    /// The bytes that this master has added since it last trimmed the journal.
+    added: AtomicU64,
+    grown: Notify,
+}
+
+impl History {
+    pub fn new(limits: Limits, master: impl Master) -> Arc<Self> {
+        Arc::new(Self {
+            limits,
+            is_space_scarce: (master.space() != Space::Enough).into(),
+            master: Box::new(master),
+            host: OnceLock::new(),
+            added: AtomicU64::default(),
+            grown: Notify::new(),
+        })
+    }
+
+    fn host(&self) -> &dyn Host {
+        self.host
+            .get()
+            .expect("the API server has started")
+            .as_ref()
+    }
+
+    fn pause(&self) -> Option<Pause> {
+        if self.limits.age.is_zero() {
+            Some(Pause::Off)
+        } else if self.is_space_scarce.load(Ordering::Relaxed) {
+            Some(Pause::LowSpace)
+        } else {
+            self.master.pause()
+        }
+    }
+}
+
+#[async_trait]
+impl Extension for History {
+    fn path(&self) -> &'static str {
+        api::PATH
+    }
+
+    fn start(&self, host: Arc<dyn Host>) {
+        self.host.get_or_init(|| host);
+    }
+
+    fn record(&self, write: &Write<'_>) -> Vec<Op> {
+        let Some(action) = record::action(write).filter(|_| self.pause().is_none()) else {
+            return Vec::new();
+        };
+        let states = states::encode(action, write.before, write.after);
+        let Some(entry) = record::entry(self.host(), write, action, states.len(), Timestamp::now())
+        else {
+            return Vec::new();
+        };
+        self.count_added(entry.weight());
+        journal::puts(&entry, states)
+    }
+
+    async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
+        let info = request.info;
+        if info.is_named || !matches!(info.resource.as_str(), api::CHANGES | api::UNDOS) {
+            return Err(Status::no_such_path());
+        }
+        let mut caller = Caller::new(self.host(), &request).await?;
+        Ok(match (info.verb, info.resource.as_str()) {
+            ("list", api::CHANGES) => json!(changes::list(&mut caller, self.pause()).await?),
+            ("deletecollection", api::CHANGES) => json!(changes::purge(&caller).await?),
+            ("create", api::UNDOS) => json!(undo::run(caller, self.pause()).await?),
+            _ => return Err(Status::method_not_allowed()),
+        })
+    }
+}

@@ -1,0 +1,222 @@
+//! Which writes the journal records, and what it notes of them. Objects are only scanned here, never parsed.
+
+use std::borrow::Cow;
+
+use api_machinery::{Timestamp, scan};
+use api_server::{Host, Write};
+use http::header::USER_AGENT;
+
+use crate::api::{Action, Change};
+use crate::caller::namespace_uid;
+use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES, SECRETS};
+use crate::states::EDITABLE_METADATA;
+
+const ADDONS: &str = "system:xebec-addons";
+const CASCADING_USERS: [&str; 2] = [
+    "system:serviceaccount:kube-system:generic-garbage-collector",
+    "system:serviceaccount:kube-system:namespace-controller",
+];
+const TOKEN_ACCOUNT: &[&str] = &[
+    "metadata",
+    "annotations",
+    "kubernetes.io/service-account.uid",
+];
+/// Locks from before Leases, as client-go and Patroni renew them in ConfigMaps and Endpoints.
+const LOCK_ANNOTATIONS: [&str; 3] = [
+    "control-plane.alpha.kubernetes.io/leader",
+    "renewTime",
+    "optime",
+];
+/// These limits keep an entry small, whatever a client sends.
+const NAME_BYTES_LIMIT: usize = 1024;
+const TEXT_CHARS_LIMIT: usize = 256;
+const OWNERS_LIMIT: usize = 32;
+const UID_BYTES: usize = 36;
+
+fn group_resource<'a>(write: &Write<'a>) -> (&'a str, &'a str) {
+    (&write.kind.group, &write.kind.plural)
+}
+
+/// None if the write is not recorded.
+pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
+    let resource = group_resource(write);
+    if matches!(
+        resource,
+        ("" | "events.k8s.io", "events") | ("coordination.k8s.io", "leases")
+    ) {
+        return None;
+    }
+    if resource == NAMESPACES && write.after.is_none() && write.before.is_some_and(is_terminating) {
+        return Some(Action::Finalize);
+    }
+    let is_routine = match write.origin.remote {
+        Some(_) => write.user.name.starts_with("system:node:"),
+        // Add-ons apply and prune for whoever edits the manifests. Their other writes are their own records.
+        None if write.user.name == ADDONS => !matches!(write.info.verb, "patch" | "delete"),
+        None => !(write.info.verb.starts_with("delete") && is_cascade(write)),
+    };
+    if is_routine || matches!(write.info.subresource.as_str(), "status" | "binding") {
+        return None;
+    }
+    match (write.before, write.after) {
+        (None, _) => Some(Action::Create),
+        (Some(before), _) if is_terminating(before) => None,
+        (Some(before), Some(after)) if !is_terminating(after) => {
+            is_edit(write, before, after).then_some(Action::Update)
+        }
+        (Some(before), _) => {
+            (!(is_cascade(write) && is_regenerated(resource, before))).then_some(Action::Delete)
+        }
+    }
+}
+
+fn is_terminating(object: &[u8]) -> bool {
+    scan::metadata_text(object, "deletionTimestamp").is_some()
+}
+
+/// Whether a controller deletes the object because another one is gone. The objects of a CRD go through `finalize`, Endpoints with
+/// their Service, and tokens with their ServiceAccount.
+fn is_cascade(write: &Write<'_>) -> bool {
+    let is_token = |secret| scan::find(secret, TOKEN_ACCOUNT).is_some();
+    write.origin.remote.is_none()
+        && write.user.name != ADDONS
+        && (CASCADING_USERS.contains(&write.user.name.as_str())
+            || write.info.subresource == "finalize"
+            || group_resource(write) == ENDPOINTS
+            || group_resource(write) == SECRETS && write.before.is_some_and(is_token))
+}
+
+fn owners(object: &[u8]) -> impl Iterator<Item = &[u8]> {
+    scan::items(scan::find(object, &["metadata", "ownerReferences"]).unwrap_or(b"[]"))
+}
+
+/// Whether a controller makes the object again from others, so that an undo has no use for it.
+fn is_regenerated(resource: (&str, &str), object: &[u8]) -> bool {
+    match resource {
+        ("", "pods") | ("discovery.k8s.io", "endpointslices") => {
+            owners(object).any(|owner| matches!(scan::find(owner, &["controller"]), Some(b"true")))
+        }
+        ENDPOINTS => scan::find(
+            object,
+            &["metadata", "labels", "endpoints.kubernetes.io/managed-by"],
+        )
+        .is_some(),
+        ("", "configmaps") => {
+            scan::metadata_text(object, "name").is_some_and(|name| name == "kube-root-ca.crt")
+        }
+        _ => false,
+    }
+}
+
+/// False for an update that is a status update or the renewal of a lock in all but its name.
+fn is_edit(write: &Write<'_>, before: &[u8], after: &[u8]) -> bool {
+    // An eviction changes a pod's conditions and the status of its budget.
+    if write.info.subresource == "eviction" || write.info.resource != write.kind.plural {
+        return false;
+    }
+    let is_lock = matches!(group_resource(write), ("", "configmaps" | "endpoints"))
+        && write.user.name.starts_with("system:serviceaccount:")
+        && has_lock(before);
+    if !is_lock && (!write.kind.is_custom() || write.kind.has_status()) {
+        return true;
+    }
+    let members = |object| {
+        scan::members(object)
+            .filter(|(key, _)| !matches!(*key, b"apiVersion" | b"kind" | b"metadata" | b"status"))
+    };
+    let mut metadata = EDITABLE_METADATA
+        .into_iter()
+        .filter(|key| !(is_lock && *key == "annotations"));
+    members(before).ne(members(after))
+        || metadata.any(|key| {
+            scan::find(before, &["metadata", key]) != scan::find(after, &["metadata", key])
+        })
+}
+
+fn has_lock(object: &[u8]) -> bool {
+    let annotations = scan::find(object, &["metadata", "annotations"]).unwrap_or(b"{}");
+    LOCK_ANNOTATIONS
+        .into_iter()
+        .any(|key| scan::find(annotations, &[key]).is_some())
+}
+
+fn text(object: &[u8], path: &[&str]) -> String {
+    scan::find(object, path)
+        .and_then(scan::text)
+        .map(Cow::into_owned)
+        .unwrap_or_default()
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_LIMIT).collect()
+}
+
+/// None for an object whose name is too long, which only a few kinds accept.
+pub(crate) fn entry(
+    host: &dyn Host,
+    write: &Write<'_>,
+    action: Action,
+    states_bytes: usize,
+    now: Timestamp,
+) -> Option<Entry> {
+    let object = write.before.or(write.after)?;
+    let agent = write
+        .headers
+        .get(USER_AGENT)
+        .and_then(|agent| agent.to_str().ok());
+    let change = Change {
+        time: now,
+        action,
+        verb: write.info.verb.to_owned(),
+        subresource: write.info.subresource.clone(),
+        group: write.kind.group.to_string(),
+        resource: write.kind.plural.to_string(),
+        kind: write.kind.kind.to_string(),
+        namespace: text(object, &["metadata", "namespace"]),
+        name: text(object, &["metadata", "name"]),
+        uid: text(object, &["metadata", "uid"]),
+        user: shortened(&write.user.name),
+        impersonator: write
+            .origin
+            .impersonator
+            .as_ref()
+            .map(|user| shortened(&user.name)),
+        client: shortened(
+            agent
+                .and_then(|agent| agent.split(' ').next())
+                .unwrap_or_default(),
+        ),
+        source_ip: write.origin.remote.map(|address| address.to_canonical()),
+        cascade: action == Action::Delete && is_cascade(write),
+        undo_of: write.origin.undo.as_ref().map(|undo| undo.change),
+        ..Change::default()
+    };
+    let mut entry = Entry {
+        suffix: Entry::new_suffix(now),
+        api_version: text(object, &["apiVersion"]),
+        is_custom: write.kind.is_custom(),
+        namespace_uid: match change.group_resource() {
+            NAMESPACES => change.uid.clone(),
+            _ => namespace_uid(host, &change.namespace).unwrap_or_default(),
+        },
+        states_bytes: states_bytes as u64,
+        change,
+        ..Entry::default()
+    };
+    if action == Action::Delete {
+        let uids = owners(object)
+            .map(|owner| text(owner, &["uid"]))
+            .chain([text(object, TOKEN_ACCOUNT)]);
+        entry.owners = uids
+            .filter(|uid| (1..=UID_BYTES).contains(&uid.len()))
+            .take(OWNERS_LIMIT)
+            .collect();
+        if let (CRDS, Some((plural, group))) = (
+            entry.change.group_resource(),
+            entry.change.name.split_once('.'),
+        ) {
+            entry.instances = host.count(group, plural);
+        }
+    }
+    (entry.change.name.len() <= NAME_BYTES_LIMIT).then_some(entry)
+}

@@ -1,0 +1,113 @@
+//! Keeps the journal within its limits. Every master trims it when it has added much; only the leader drops entries for their age.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use api_machinery::{Status, Timestamp};
+use health::{Check, ClockSteps};
+
+use crate::journal::{self, Entry, Scan};
+use crate::retention::{Weighed, excess};
+use crate::{History, Pause, Space};
+
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+/// Nothing expires for this long after a start or a step of the clock, which may be wrong.
+const CLOCK_DISTRUST: Duration = Duration::from_secs(3600);
+/// A master trims when it has added this fraction of the limit. As much is left of the journal while space is critical.
+const FRACTION: u64 = 16;
+
+impl History {
+    pub(crate) fn count_added(&self, bytes: u64) {
+        self.added.fetch_add(bytes, Ordering::Relaxed);
+        if self.has_grown() {
+            self.grown.notify_one();
+        }
+    }
+
+    fn has_grown(&self) -> bool {
+        self.added.load(Ordering::Relaxed) > self.limits.bytes / FRACTION
+    }
+
+    /// Runs until it is dropped; the API server must have started. `space` fails while the journal pauses for lack of space.
+    pub async fn maintain(&self, space: &Check) {
+        let is_off = self.limits.age.is_zero();
+        let distrust = CLOCK_DISTRUST.min(self.limits.age);
+        let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
+        let mut trimmed_to = u64::MAX;
+        loop {
+            let left = self.master.space();
+            let is_scarce = left != Space::Enough;
+            self.is_space_scarce.store(is_scarce, Ordering::Relaxed);
+            match is_scarce && !is_off {
+                true => space.fail(format_args!(
+                    "changes are not recorded: {}",
+                    Pause::LowSpace
+                )),
+                false => space.pass(),
+            }
+            if std::mem::take(&mut clock).has_stepped() {
+                next_expiry = Instant::now() + distrust;
+            }
+            let expires = self.master.is_leader() && next_expiry <= Instant::now();
+            let limit = match (is_off && expires, left == Space::Critical) {
+                (true, _) => 0,
+                (false, true) => self.limits.bytes / FRACTION,
+                (false, false) => self.limits.bytes,
+            };
+            trimmed_to = trimmed_to.max(limit);
+            if expires || limit < trimmed_to || self.has_grown() {
+                self.added.store(0, Ordering::Relaxed);
+                let oldest = Timestamp::now()
+                    .checked_sub(self.limits.age)
+                    .ok()
+                    .filter(|_| expires);
+                trimmed_to = match self.trim(limit, oldest).await {
+                    Ok(()) => limit,
+                    Err(status) => {
+                        tracing::warn!(%status, "failed to trim the journal; retrying");
+                        u64::MAX
+                    }
+                };
+                if expires && trimmed_to == limit {
+                    next_expiry = Instant::now()
+                        + EXPIRY_INTERVAL.min(if is_off {
+                            Duration::MAX
+                        } else {
+                            self.limits.age
+                        });
+                }
+            }
+            let _ = tokio::time::timeout(SPACE_INTERVAL, self.grown.notified()).await;
+        }
+    }
+
+    async fn trim(&self, limit: u64, oldest: Option<Timestamp>) -> Result<(), Status> {
+        let store = self.host().store();
+        let is_expired = |entry: &Entry| oldest.is_some_and(|oldest| entry.change.time < oldest);
+        let mut namespaces = HashMap::<String, Vec<Weighed>>::new();
+        let mut scan = Scan::new(store, &[]);
+        while let Some(page) = scan.next_page().await? {
+            let (expired, kept): (Vec<_>, Vec<_>) = page.into_iter().partition(is_expired);
+            journal::delete(store, &expired).await?;
+            for entry in kept {
+                let weighed = Weighed {
+                    id: entry.change.id,
+                    bytes: entry.weight(),
+                };
+                namespaces
+                    .entry(entry.scope().to_owned())
+                    .or_default()
+                    .push(weighed);
+            }
+        }
+        let dropped = excess(namespaces.into_values().collect(), limit);
+        if !dropped.is_empty() {
+            Scan::new(store, &[])
+                .delete(|entry| dropped.binary_search(&entry.change.id).is_ok())
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! What an undo has decided for one object, and the request that carries it out.
+
+use api_machinery::{Reason, Status};
+use http::Method;
+use serde_json::Value;
+
+use super::{kinds, objects};
+use crate::api::{Effect, Step};
+use crate::caller::Caller;
+use crate::journal::Entry;
+
+pub(super) struct Decision {
+    pub effect: Effect,
+    pub note: String,
+    /// The body of the request.
+    pub body: Value,
+    pub marks: api_server::Undo,
+}
+
+impl Decision {
+    pub fn new(effect: Effect, note: impl Into<String>) -> Self {
+        Self {
+            effect,
+            note: note.into(),
+            body: Value::Null,
+            marks: api_server::Undo::default(),
+        }
+    }
+
+    /// The object keeps the field managers that it names, so that their next apply meets no conflict.
+    pub fn write(effect: Effect, body: Value) -> Self {
+        let marks = api_server::Undo {
+            keeps_managers: true,
+            ..Default::default()
+        };
+        Self {
+            effect,
+            note: String::new(),
+            body,
+            marks,
+        }
+    }
+
+    pub fn unchanged() -> Self {
+        Self::new(Effect::Unchanged, "")
+    }
+
+    pub fn unreadable() -> Self {
+        Self::new(
+            Effect::Conflict,
+            "its earlier state cannot be read from the journal",
+        )
+    }
+
+    pub fn noted(self, note: impl Into<String>) -> Self {
+        Self {
+            note: note.into(),
+            ..self
+        }
+    }
+
+    pub fn step(self, entry: &Entry) -> Step {
+        Step {
+            effect: self.effect,
+            namespace: entry.change.namespace.clone(),
+            object: entry.change.object(),
+            note: self.note,
+            failure: None,
+        }
+    }
+
+    /// The method, the verb for authorization, and the name in the URL.
+    fn request<'e>(&self, entry: &'e Entry) -> Option<(Method, &'static str, &'e str)> {
+        let name = entry.change.name.as_str();
+        match self.effect {
+            Effect::Restore => Some((Method::POST, "create", "")),
+            Effect::Delete => Some((Method::DELETE, "delete", name)),
+            effect => effect.writes().then_some((Method::PUT, "update", name)),
+        }
+    }
+
+    /// Shows a missing permission in the plan, before anything is written. The request itself is authorized again.
+    pub async fn authorized(self, caller: &Caller<'_>, entry: &Entry) -> Self {
+        let Some((_, verb, name)) = self.request(entry) else {
+            return self;
+        };
+        let namespace = if name.is_empty() {
+            &entry.change.namespace
+        } else {
+            entry.scope()
+        };
+        if caller
+            .may(verb, entry.change.group_resource(), namespace, name)
+            .await
+        {
+            return self;
+        }
+        let effect = if kinds::is_rollout_history(entry) {
+            Effect::Skip
+        } else {
+            Effect::Conflict
+        };
+        Self::new(
+            effect,
+            format!("you may not {verb} {}", entry.change.resource),
+        )
+    }
+
+    pub async fn send(self, caller: &Caller<'_>, entry: &Entry, change: u64) -> Result<(), Status> {
+        if matches!(self.effect, Effect::Conflict | Effect::Wait) {
+            return Err(Status::new(409, Reason::Conflict, self.note));
+        }
+        let Some((method, _, name)) = self.request(entry) else {
+            return Ok(());
+        };
+        let path = objects::path(
+            &entry.api_version,
+            &entry.change.resource,
+            &entry.change.namespace,
+            name,
+        );
+        let marks = api_server::Undo {
+            change,
+            ..self.marks
+        };
+        caller
+            .host
+            .write_as(
+                caller.request,
+                method,
+                path,
+                self.body.to_string().into(),
+                marks,
+            )
+            .await
+    }
+}

@@ -1,0 +1,205 @@
+//! What is particular to some kinds when a deleted object comes back. Pure.
+
+use std::collections::HashSet;
+
+use api_machinery::{ObjectExt, ObjectMutExt, Timestamp, controller_of};
+use serde_json::Value;
+
+use super::decision::Decision;
+use crate::api::Effect;
+use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES};
+
+pub(super) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
+pub(super) const PODS: (&str, &str) = ("", "pods");
+pub(super) const SERVICES: (&str, &str) = ("", "services");
+pub(super) const ACCOUNTS: (&str, &str) = ("", "serviceaccounts");
+
+/// Objects come back in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Container,
+    /// What tokens and bindings refer to.
+    Identity,
+    /// What pods need, and what restricts them.
+    Configuration,
+    /// A new quota rejects what it counts until its controller has seen it.
+    Quota,
+    Workload,
+    /// Their webhooks may be among the workloads.
+    Rest,
+}
+
+pub(super) fn stage(entry: &Entry) -> Stage {
+    match entry.change.group_resource() {
+        NAMESPACES | CRDS => Stage::Container,
+        ACCOUNTS | ("rbac.authorization.k8s.io", "roles" | "clusterroles") => Stage::Identity,
+        ("", "resourcequotas") => Stage::Quota,
+        PODS | ("", "replicationcontrollers") | ("apps" | "batch", _) => Stage::Workload,
+        ENDPOINTS => Stage::Rest,
+        ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _)
+        | ("networking.k8s.io", "networkpolicies") => Stage::Configuration,
+        _ => Stage::Rest,
+    }
+}
+
+/// Its controller does without it, so it never holds up an undo.
+pub(super) fn is_rollout_history(entry: &Entry) -> bool {
+    matches!(
+        entry.change.group_resource(),
+        ("apps", "replicasets" | "controllerrevisions")
+    ) && entry.change.cascade
+        && !entry.owners.is_empty()
+}
+
+/// Why an object stays deleted.
+pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Option<&'static str> {
+    let belonged_to_pod = object
+        .owner_references()
+        .iter()
+        .any(|owner| owner.kind() == "Pod");
+    match entry.change.group_resource() {
+        PODS if controller_of(object).is_some() => Some("its controller replaces it"),
+        PODS if matches!(object.text(&["status", "phase"]), "Succeeded" | "Failed") => {
+            Some("it had finished")
+        }
+        ("", "nodes") => Some("a node registers itself when its agent restarts"),
+        _ if belonged_to_pod && !is_root => Some("it belonged to a pod"),
+        _ => None,
+    }
+}
+
+/// Whether this is a ServiceAccount `default` as its controller makes it, and so holds nothing that could be lost.
+pub(super) fn is_blank_account(entry: &Entry, content: &Value) -> bool {
+    entry.change.group_resource() == ACCOUNTS
+        && entry.change.name == "default"
+        && *content == serde_json::json!({"metadata": {}})
+}
+
+/// A node never starts the containers of a UID again once it has stopped them.
+pub(super) fn pod(mut decision: Decision) -> Decision {
+    let pod = &mut decision.body;
+    let managers = pod.list(&["metadata", "managedFields"]);
+    if !managers.iter().any(|manager| {
+        manager
+            .field(&["fieldsV1", "f:spec", "f:nodeName"])
+            .is_some()
+    }) {
+        pod.remove_field(&["spec", "nodeName"]);
+    }
+    pod.remove_field(&["spec", "ephemeralContainers"]);
+    Decision::write(Effect::Restore, decision.body).noted("it starts again, with a new UID")
+}
+
+/// If a finished Job stayed away, the next apply or `helm upgrade` would create it and run it.
+pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
+    let is_verdict = |condition: &&Value| {
+        condition["status"] == "True"
+            && matches!(
+                condition.text(&["type"]),
+                "Complete" | "Failed" | "SuccessCriteriaMet" | "FailureTarget"
+            )
+    };
+    let Some(verdict) = decision
+        .body
+        .list(&["status", "conditions"])
+        .iter()
+        .find(is_verdict)
+    else {
+        return decision.noted("it had not finished, and starts from the beginning");
+    };
+    // A namespace loses its pods first.
+    let was_interrupted = verdict.text(&["type"]).starts_with("Fail")
+        && verdict
+            .text(&["lastTransitionTime"])
+            .parse()
+            .is_ok_and(|time: Timestamp| time.as_second() >= deleted.as_second());
+    decision.marks.status = decision.body.get("status").cloned();
+    decision.noted(match was_interrupted {
+        true => "the deletion made it fail, and it does not run again",
+        false => "it had finished, and does not run again",
+    })
+}
+
+/// Its concurrency policy counts the active Jobs. With the time of its last run it would catch up on those that it has missed.
+pub(super) fn cron_job(mut decision: Decision) -> Decision {
+    decision.marks.status = decision
+        .body
+        .field(&["status", "active"])
+        .map(|active| serde_json::json!({"active": active}));
+    decision
+}
+
+fn cluster_ips(service: &Value) -> impl Iterator<Item = &Value> {
+    service
+        .list(&["spec", "clusterIPs"])
+        .iter()
+        .filter(|address| *address != "None")
+}
+
+fn balancer_ips(service: &Value) -> impl Iterator<Item = &Value> {
+    service
+        .list(&["status", "loadBalancer", "ingress"])
+        .iter()
+        .filter_map(|ingress| ingress.get("ip"))
+}
+
+/// The addresses and node ports that a Service holds, as JSON.
+pub(super) fn service_addresses(service: &Value) -> Vec<String> {
+    let ports = service
+        .list(&["spec", "ports"])
+        .iter()
+        .filter_map(|port| port.get("nodePort"));
+    let ports = ports.chain(service.field(&["spec", "healthCheckNodePort"]));
+    cluster_ips(service)
+        .chain(balancer_ips(service))
+        .chain(ports)
+        .map(Value::to_string)
+        .collect()
+}
+
+/// A Service gets those of its addresses that are not `taken`.
+pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decision {
+    let service = &mut decision.body;
+    let is_taken = |address: &&Value| taken.contains(&address.to_string());
+    let mut lost = Vec::from_iter(cluster_ips(service).filter(is_taken).cloned());
+    if !lost.is_empty() {
+        service.remove_field(&["spec", "clusterIP"]);
+        service.remove_field(&["spec", "clusterIPs"]);
+    }
+    let mut release = |holder: &mut Value, field: &str| {
+        if holder.get(field).as_ref().is_some_and(is_taken) {
+            lost.extend(holder.remove_field(&[field]));
+        }
+    };
+    release(&mut service["spec"], "healthCheckNodePort");
+    for port in service
+        .pointer_mut("/spec/ports")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        release(port, "nodePort");
+    }
+    // The controller of the address pool leaves a Service the address that its status names.
+    if service
+        .list(&["status", "conditions"])
+        .iter()
+        .any(|condition| condition["reason"] == "PoolAddress")
+    {
+        match balancer_ips(service).find(is_taken) {
+            Some(address) => lost.push(address.clone()),
+            None => decision.marks.status = service.get("status").cloned(),
+        }
+    }
+    let lost = Vec::from_iter(
+        lost.iter()
+            .map(|address| address.to_string().replace('"', "")),
+    );
+    match lost.is_empty() {
+        true => decision,
+        false => decision.noted(format!(
+            "another Service has {} now, so it gets a new one",
+            lost.join(" and ")
+        )),
+    }
+}

@@ -1,0 +1,241 @@
+//! How an undo brings one deleted object back.
+
+use api_machinery::{ObjectExt, ObjectMutExt, Status};
+use serde_json::Value;
+
+use super::Undo;
+use super::decision::Decision;
+use super::kinds::{self, ACCOUNTS, CLAIMS, PODS, SERVICES};
+use crate::api::{Action, Effect};
+use crate::caller::namespace_uid;
+use crate::journal::{self, CRDS, Entry, NAMESPACES};
+use crate::states::content;
+
+const OWNERS: &[&str] = &["metadata", "ownerReferences"];
+/// What an object that is overwritten keeps of its own.
+const KEPT: [&[&str]; 7] = [
+    &["metadata", "uid"],
+    &["metadata", "resourceVersion"],
+    &["metadata", "creationTimestamp"],
+    &["metadata", "finalizers"],
+    OWNERS,
+    &["spec", "clusterIP"],
+    &["spec", "clusterIPs"],
+];
+
+impl Undo<'_> {
+    /// `current` is the object that has its name now.
+    pub(super) async fn decide_deletion(
+        &self,
+        entry: &Entry,
+        current: Option<Value>,
+    ) -> Result<Decision, Status> {
+        let is_back = current.as_ref().is_some_and(|current| {
+            current.uid() == entry.change.uid && !current.is_being_deleted()
+        });
+        if is_back && entry.owners.is_empty() {
+            return Ok(Decision::unchanged());
+        }
+        if !is_back && let Some(later) = self.cascade.later(entry) {
+            return Ok(match later {
+                (id, Action::Delete) if self.is_root(entry) => Decision::new(
+                    Effect::Conflict,
+                    format!("it was restored, and deleted again by change {id}"),
+                ),
+                _ => Decision::new(Effect::Skip, "it was restored, and has been deleted since"),
+            });
+        }
+        if !is_back && let Some(why) = self.obstacle(entry) {
+            return Ok(Decision::new(Effect::Conflict, why));
+        }
+        let Some(states) = journal::states(self.caller.host.store(), entry).await? else {
+            return Ok(Decision::unreadable());
+        };
+        let mut earlier = states.before;
+        if let Some(why) = kinds::reason_to_skip(entry, &earlier, self.is_root(entry)) {
+            return Ok(Decision::new(Effect::Skip, why));
+        }
+        for field in [
+            "resourceVersion",
+            "deletionTimestamp",
+            "deletionGracePeriodSeconds",
+        ] {
+            earlier.remove_field(&["metadata", field]);
+        }
+        Ok(match current {
+            None => self.restore(entry, earlier).await?,
+            Some(current) if current.is_being_deleted() => waiting(&current),
+            Some(current) if is_back => link(current, self.living_owners(&earlier).await?),
+            Some(current) => self.replace(entry, earlier, &current),
+        })
+    }
+
+    /// Why the object has no place to come back to.
+    fn obstacle(&self, entry: &Entry) -> Option<String> {
+        let (change, namespace) = (&entry.change, &entry.change.namespace);
+        if !namespace.is_empty() && !self.cascade.uids.contains(&entry.namespace_uid) {
+            match namespace_uid(self.caller.host, namespace) {
+                None => {
+                    return Some(format!(
+                        "its namespace is gone; first run `xebec undo namespace/{namespace}`"
+                    ));
+                }
+                Some(uid) if uid != entry.namespace_uid && !self.caller.query.overwrite => {
+                    return Some("it was in an earlier namespace of this name; --overwrite restores it into the new one".to_owned());
+                }
+                Some(_) => {}
+            }
+        }
+        let crd = format!("{}.{}", change.resource, change.group);
+        if self.objects.kind(entry).is_some() {
+            let is_served = self.objects.serves_version(entry);
+            return (!is_served).then(|| {
+                format!(
+                    "it was stored as {}; let the CRD {crd} serve that version",
+                    entry.api_version
+                )
+            });
+        }
+        let mut containers = self
+            .cascade
+            .entries()
+            .take_while(|other| kinds::stage(other) == kinds::Stage::Container);
+        let comes_back = containers
+            .any(|other| other.change.group_resource() == CRDS && other.change.name == crd);
+        (!comes_back).then(|| format!("its CRD is gone; first run `xebec undo crd/{crd}`"))
+    }
+
+    /// The garbage collector would delete an object that names a missing owner. An owner that was overwritten has a new UID.
+    async fn living_owners(&self, object: &Value) -> Result<Vec<Value>, Status> {
+        let mut living = Vec::new();
+        for reference in object.owner_references() {
+            let earlier = reference.text(&["uid"]);
+            let now = self
+                .objects
+                .owner_uid(reference, object.namespace())
+                .await?;
+            if let Some(uid) =
+                now.filter(|uid| uid == earlier || self.cascade.uids.contains(earlier))
+            {
+                let mut reference = reference.clone();
+                reference.set(&["uid"], uid);
+                living.push(reference);
+            }
+        }
+        Ok(living)
+    }
+
+    async fn restore(&self, entry: &Entry, mut object: Value) -> Result<Decision, Status> {
+        let owners = self.living_owners(&object).await?;
+        put(
+            &mut object,
+            OWNERS,
+            (!owners.is_empty()).then(|| owners.into()),
+        );
+        let change = &entry.change;
+        let mut decision = Decision::write(Effect::Restore, object);
+        decision.marks.uid = Some(change.uid.clone());
+        decision.marks.generation = decision.body.number(&["metadata", "generation"]);
+        Ok(match change.group_resource() {
+            PODS => kinds::pod(decision),
+            ("batch", "jobs") => kinds::job(decision, self.root.change.time),
+            ("batch", "cronjobs") => kinds::cron_job(decision),
+            SERVICES => kinds::service(decision, self.objects.taken_addresses()),
+            ACCOUNTS if !change.cascade => {
+                decision.noted("its unexpired tokens become valid again")
+            }
+            ("", "persistentvolumes")
+                if decision.body["spec"]["persistentVolumeReclaimPolicy"] == "Delete" =>
+            {
+                decision.noted("its driver may have deleted the data")
+            }
+            CLAIMS => {
+                let (data, body) =
+                    api_client::recover_claim(&self.objects.client, &decision.body).await?;
+                Decision { body, ..decision }.noted(data.to_string())
+            }
+            // Operators keep there what they have done, such as a finished backup.
+            (group, resource) if entry.is_custom && decision.body.get("status").is_some() => {
+                let status = format!("{resource}/status");
+                if self
+                    .caller
+                    .may("update", (group, &status), &change.namespace, &change.name)
+                    .await
+                {
+                    decision.marks.status = decision.body.get("status").cloned();
+                } else if self
+                    .objects
+                    .kind(entry)
+                    .is_none_or(|kind| kind.has_status())
+                {
+                    decision.note =
+                        format!("its status is lost, because you may not update {status}");
+                }
+                decision
+            }
+            _ => decision,
+        })
+    }
+
+    /// Another object has taken the name.
+    fn replace(&self, entry: &Entry, mut earlier: Value, current: &Value) -> Decision {
+        for field in KEPT {
+            put(&mut earlier, field, current.field(field).cloned());
+        }
+        let (now, overwrite) = (content(current), self.caller.query.overwrite);
+        let conflict = |note| Decision::new(Effect::Conflict, note);
+        match entry.change.group_resource() {
+            PODS => Decision::new(Effect::Skip, "a pod of this name exists"),
+            CLAIMS => conflict(
+                "a newer claim has this name; scale its workload to 0 and delete it, to get the earlier data back",
+            ),
+            NAMESPACES if !overwrite => conflict(
+                "a newer namespace has this name; --overwrite restores the objects into it",
+            ),
+            _ if content(&earlier) == now => Decision::unchanged(),
+            _ if kinds::is_rollout_history(entry) => {
+                Decision::new(Effect::Skip, "its controller has made it again")
+            }
+            _ if overwrite || kinds::is_blank_account(entry, &now) => {
+                Decision::write(Effect::Overwrite, earlier)
+            }
+            _ => conflict("a newer object has this name; --overwrite replaces it"),
+        }
+    }
+}
+
+/// Sets or removes a field.
+pub(super) fn put(object: &mut Value, path: &[&str], value: Option<Value>) {
+    match value {
+        Some(value) => object.set(path, value),
+        None => drop(object.remove_field(path)),
+    }
+}
+
+fn waiting(object: &Value) -> Decision {
+    let finalizers = Vec::from_iter(object.finalizers()).join(", ");
+    let note = match finalizers.as_str() {
+        "" => "it is still being deleted".to_owned(),
+        "kubernetes.io/pvc-protection" => {
+            "its deletion must end first, and a pod still uses it; scale that workload to 0"
+                .to_owned()
+        }
+        _ => format!("it is still being deleted, and waits for the finalizer {finalizers}"),
+    };
+    Decision::new(Effect::Wait, note)
+}
+
+/// Adds the owners that the object lacks. A controller may have adopted it already.
+fn link(mut object: Value, mut owners: Vec<Value>) -> Decision {
+    let present = object.owner_references();
+    let clashes = |one: &Value, other: &Value| {
+        one["uid"] == other["uid"] || one["controller"] == true && other["controller"] == true
+    };
+    owners.retain(|owner| !present.iter().any(|other| clashes(owner, other)));
+    if owners.is_empty() {
+        return Decision::unchanged();
+    }
+    let all = [present, &owners].concat();
+    object.set(OWNERS, all);
+    Decision::write(Effect::Link, object).noted("it gets its owner references")
+}

@@ -1,0 +1,193 @@
+//! `xebec undo`: shows a master's plan, asks, and has masters run it until it is done.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use history::api::{Action, Effect, Plan, Query, UNDOS};
+use http::Method;
+use kube::Client;
+
+use super::{confirm, explained, output, send};
+use crate::cli::history::UndoArgs;
+
+const FIRST_RETRY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY: Duration = Duration::from_secs(2);
+/// A master ends a request after a minute. One that has lost power never does.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
+
+pub async fn run(args: UndoArgs) -> Result<()> {
+    let query = Query {
+        overwrite: args.overwrite,
+        partial: args.partial,
+        dry_run: true,
+        diff: true,
+        ..args.target.query()?
+    };
+    ensure!(
+        query.name.is_some() || query.change.is_some(),
+        "name an object, as in `xebec undo namespace/shop`, or a change with --change"
+    );
+    let mut session = Session {
+        client: args.cluster.client().await?,
+        args: &args,
+        query,
+    };
+    let plan = session.ask().await?;
+    output::print(&output::plan(&plan));
+    ensure!(
+        !plan.blocked,
+        "nothing was changed, because of the conflicts above{}",
+        hint(&plan, &args)
+    );
+    let writes = plan
+        .steps
+        .iter()
+        .filter(|step| step.effect.writes())
+        .count();
+    if writes == 0 && plan.waits_for().is_none() {
+        output::print("There is nothing to undo.");
+    }
+    if writes == 0 || args.dry_run {
+        return Ok(());
+    }
+    let id = plan.change.id;
+    if !args.yes {
+        confirm(&format!(
+            "Undo change {id}, and write {}?",
+            output::counted(writes, "object")
+        ))?;
+    }
+    session.query = Query {
+        change: Some(id),
+        dry_run: false,
+        diff: false,
+        ..session.query
+    };
+    match session.apply().await.with_context(|| {
+        format!("change {id} is not fully undone; run the command again to continue")
+    })? {
+        0 => output::print(&format!("Change {id} is undone.")),
+        left => output::print(&format!(
+            "Change {id} is undone, except for {}.",
+            output::counted(left, "object")
+        )),
+    }
+    Ok(())
+}
+
+fn hint(plan: &Plan, args: &UndoArgs) -> &'static str {
+    let is_root_in_conflict = plan
+        .steps
+        .iter()
+        .any(|step| step.effect == Effect::Conflict && step.object == plan.change.object());
+    let has_others = plan.steps.len() > 1 || !plan.warnings.is_empty();
+    if args.partial || is_root_in_conflict || !has_others {
+        ""
+    } else {
+        "; --partial goes on without those objects"
+    }
+}
+
+struct Session<'a> {
+    args: &'a UndoArgs,
+    client: Client,
+    query: Query,
+}
+
+impl Session<'_> {
+    /// Returns the number of objects that `--partial` has left out.
+    async fn apply(&mut self) -> Result<usize> {
+        let mut plan = self.ask().await?;
+        // The garbage collector may have deleted another dependent meanwhile.
+        if plan.change.action == Action::Delete
+            && plan.steps.iter().all(|step| step.failure.is_none())
+        {
+            plan = self.ask().await?;
+        }
+        let (mut left, mut is_root_left) = (0, false);
+        for step in plan
+            .steps
+            .iter()
+            .filter(|step| step.failure.is_some() || step.effect == Effect::Conflict)
+        {
+            let why = step
+                .failure
+                .as_ref()
+                .map_or(&step.note, |failure| &failure.message);
+            eprintln!("{}", output::printable(&format!("{}: {why}", step.object)));
+            left += 1;
+            is_root_left |= step.object == plan.change.object();
+        }
+        let is_done = !plan.blocked && !is_root_left && (left == 0 || self.args.partial);
+        ensure!(
+            is_done,
+            "{} could not be written{}",
+            output::counted(left, "object"),
+            if is_root_left {
+                ""
+            } else {
+                hint(&plan, self.args)
+            }
+        );
+        Ok(left)
+    }
+
+    /// Sends the query until its response has nothing that time could fix.
+    async fn ask(&mut self) -> Result<Plan> {
+        let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
+        loop {
+            let namespace = self
+                .args
+                .target
+                .namespace
+                .as_deref()
+                .unwrap_or(self.client.default_namespace());
+            let response = send(
+                &self.client,
+                Method::POST,
+                self.query.url(Some(namespace), UNDOS),
+            );
+            let why = match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+                Ok(Ok(plan)) => match reason_to_retry(&plan) {
+                    Some(_) if self.args.dry_run && began.elapsed() > LONGEST_RETRY => {
+                        return Ok(plan);
+                    }
+                    Some(why) => why,
+                    None => return Ok(plan),
+                },
+                Ok(Err(kube::Error::Api(status))) if status.code < 429 => {
+                    return Err(explained(kube::Error::Api(status)));
+                }
+                failed => {
+                    if let Ok(other) = self.args.cluster.client().await {
+                        self.client = other;
+                    }
+                    let error = failed.ok().and_then(Result::err);
+                    error.map_or("the API does not respond".to_owned(), |error| {
+                        format!("{:#}", explained(error))
+                    })
+                }
+            };
+            let why = output::printable(&why);
+            if began.elapsed() >= self.args.timeout {
+                bail!("timed out: {why}");
+            }
+            if began.elapsed() > LONGEST_RETRY && why != reported {
+                eprintln!("Waiting: {why}");
+                reported = why;
+            }
+            tokio::time::sleep(pause).await;
+            pause = LONGEST_RETRY.min(pause * 3 / 2);
+        }
+    }
+}
+
+fn reason_to_retry(plan: &Plan) -> Option<String> {
+    if let Some(step) = plan.waits_for() {
+        return Some(format!("{}: {}", step.object, step.note));
+    }
+    plan.steps.iter().find_map(|step| {
+        let failure = step.failure.as_ref().filter(|failure| failure.transient)?;
+        Some(format!("{}: {}", step.object, failure.message))
+    })
+}

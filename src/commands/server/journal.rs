@@ -1,0 +1,80 @@
+//! Connects the journal of changes with this master's store.
+
+use std::sync::Arc;
+
+use api_server::TASK_FIX;
+use futures::FutureExt;
+use health::Health;
+use history::{History, Master, Pause, Space};
+use masters::Versions;
+use masters::version::Version;
+use raft_store::Store;
+use raft_store::limits::DISK_RESERVE_BYTES;
+
+use super::Lifetime;
+use crate::cli::ServerArgs;
+
+/// Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
+const SINCE: Version = Version::new(0, 4, 0);
+const SPACE_FIX: &str = "delete objects, raise --quota-backend-bytes, or free disk space";
+
+struct ThisMaster {
+    store: Store,
+    versions: Versions,
+    /// 0 is none.
+    quota: u64,
+}
+
+impl Master for ThisMaster {
+    fn pause(&self) -> Option<Pause> {
+        match self.store.is_out_of_space() {
+            true => Some(Pause::LowSpace),
+            false => self
+                .versions
+                .require(&SINCE, "history and undo")
+                .map(Pause::OlderMaster),
+        }
+    }
+
+    fn space(&self) -> Space {
+        let free = self.store.disk_status().free_bytes;
+        let percent = (self.store.status().db_size_in_use * 100)
+            .checked_div(self.quota)
+            .unwrap_or(0);
+        if self.store.is_out_of_space() || percent >= 90 || free < DISK_RESERVE_BYTES * 3 / 2 {
+            Space::Critical
+        } else if percent >= 80 || free < DISK_RESERVE_BYTES * 2 {
+            Space::Scarce
+        } else {
+            Space::Enough
+        }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.store.leader().is_leader
+    }
+}
+
+pub(super) fn new(args: &ServerArgs, store: &Store, versions: &Versions) -> Arc<History> {
+    let (store, versions, quota) = (store.clone(), versions.clone(), args.quota.bytes());
+    History::new(
+        args.journal.limits(quota),
+        ThisMaster {
+            store,
+            versions,
+            quota,
+        },
+    )
+}
+
+pub(super) fn maintain(history: Arc<History>, health: &Health, lifetime: &Lifetime) {
+    let (task, space) = (
+        health.check("history-retention", TASK_FIX),
+        health.check("history", SPACE_FIX),
+    );
+    let stop = lifetime.shutdown.clone();
+    lifetime.tasks.spawn(async move {
+        task.keep_running(stop, || history.maintain(&space).boxed())
+            .await
+    });
+}
