@@ -1,7 +1,7 @@
 //! Several masters, joining, certificates and snapshots.
 
 mod ca_rotation;
-mod continuous_backup;
+pub(crate) mod continuous_backup;
 mod high_availability;
 mod import;
 mod join;

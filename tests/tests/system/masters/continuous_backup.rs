@@ -22,7 +22,12 @@ fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     eventually(what, Duration::from_secs(120), attempt)
 }
 
-fn prepare(network: &Network, number: u8, name: &str, flags: &[&str]) -> Result<Machine> {
+pub(crate) fn prepare(
+    network: &Network,
+    number: u8,
+    name: &str,
+    flags: &[&str],
+) -> Result<Machine> {
     let host = network.host(number)?;
     let mut all = vec![
         "--disable-agent".to_owned(),
@@ -32,7 +37,7 @@ fn prepare(network: &Network, number: u8, name: &str, flags: &[&str]) -> Result<
     Machine::prepare(binary()?, host, "server", name, &all)
 }
 
-fn start(master: &mut Machine) -> Result<Kubectl> {
+pub(crate) fn start(master: &mut Machine) -> Result<Kubectl> {
     master.spawn()?;
     until("the master is ready", || {
         xebec(&master.kubeconfig(), &["status", "--check=api"])
@@ -41,7 +46,7 @@ fn start(master: &mut Machine) -> Result<Kubectl> {
 }
 
 /// Returns the masters, and the flag with their server token.
-fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Machine>, String)> {
+pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Machine>, String)> {
     let mut first = prepare(network, 10, "master-0", flags)?;
     start(&mut first)?;
     let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
@@ -62,7 +67,7 @@ fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Machine>, Str
 }
 
 /// Waits until the cluster is healthy and its backup has no lag. Returns the number of the leader.
-fn await_backup(master: &Machine) -> Result<usize> {
+pub(crate) fn await_backup(master: &Machine) -> Result<usize> {
     until("the backup has caught up", || {
         let status: Value =
             serde_json::from_str(&xebec(&master.kubeconfig(), &["status", "-o=json"])?)?;

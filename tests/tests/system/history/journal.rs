@@ -1,0 +1,217 @@
+//! What the journal records, how it protects Secrets, and its limits.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tests::{Cluster, Kubectl, Machine, Network, RELEASES, binary, contains, released_at, run};
+
+use super::{changes, fails, get, try_xebec, until, xebec};
+
+/// A ConfigMap or Secret `large`, with a value of so many bytes.
+fn write_large(
+    kubectl: &Kubectl,
+    namespace: &str,
+    kind: &str,
+    letter: &str,
+    bytes: usize,
+) -> Result<()> {
+    let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "large"}, "data": {"a": letter.repeat(bytes)}});
+    kubectl
+        .run_with(
+            &format!("-n {namespace} apply --server-side --validate=false -f -"),
+            &object.to_string(),
+        )
+        .map(drop)
+}
+
+#[test]
+fn routine_writes_are_left_out() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let operator = "--as=system:serviceaccount:default:operator --as-group=system:masters";
+    let crd = include_str!("shop.yaml").replace("subresources: {status: {}}", "");
+    until("the application is applied", || {
+        kubectl.run_with("apply -f -", &crd)
+    })?;
+    kubectl.run("-n shop create configmap lock")?;
+    kubectl.run("-n shop annotate configmap lock renewTime=1")?;
+    kubectl.run("-n shop wait deploy/web --for=jsonpath={.status.replicas}=2 --timeout=60s")?;
+    let lease = "{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: a}}";
+    for (command, is_recorded) in [
+        ("create -f -", false),
+        ("delete events --all --wait=false", false),
+        (
+            r#"patch pod shell --subresource=status -p '{"status":{"message":"a"}}'"#,
+            false,
+        ),
+        (
+            r#"patch widget db --type=merge -p '{"status":{"done":true}}'"#,
+            false,
+        ),
+        ("annotate configmap lock renewTime=2 --overwrite", false),
+        ("label configmap lock a=b --dry-run=server", false),
+        ("label configmap lock a=b", true),
+        (
+            r#"patch widget db --type=merge -p '{"spec":{"size":2}}'"#,
+            true,
+        ),
+        ("scale deploy/web --replicas=5", true),
+        ("delete pod shell", true),
+    ] {
+        let before = changes(kubectl, "-A")?.len();
+        kubectl.run_with(
+            &format!("-n shop {operator} {command}"),
+            &format!("---\n{lease}"),
+        )?;
+        ensure!(
+            changes(kubectl, "-A")?.len() == before + usize::from(is_recorded),
+            "{command}: {}",
+            xebec(kubectl, "history -A")?
+        );
+    }
+    let shown = xebec(kubectl, "history -n shop --since=1h --limit=1")?;
+    contains(
+        &shown,
+        "pod/shell  system:admin as system:serviceaccount:default:operator  kubectl",
+    )?;
+    ensure!(
+        changes(kubectl, "-A --since=0s")?.is_empty()
+            && changes(kubectl, "-A replicasets")?.is_empty()
+    );
+    Ok(())
+}
+
+#[test]
+fn secrets_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let marker = "TUFSS0VSTUFSS0VS";
+    for value in [marker, "bmV3"] {
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}, "data": {"password": value}});
+        kubectl.run_with("apply -f -", &secret.to_string())?;
+    }
+    // The largest Secret still fits into a transaction with both of its states.
+    for letter in ["A", "B"] {
+        write_large(kubectl, "default", "Secret", letter, 1_398_000)?;
+    }
+    xebec(kubectl, "secrets-encrypt rotate-keys")?;
+    for command in [
+        "history secret/db",
+        "history secret/db -o json",
+        "undo secret/db --dry-run",
+    ] {
+        let shown = xebec(kubectl, command)?;
+        ensure!(
+            shown.contains("hidden, changed") && !shown.contains(marker),
+            "{shown}"
+        );
+    }
+    contains(&xebec(kubectl, "history secret/db --show-secrets")?, marker)?;
+    let files = run(
+        Command::new("grep")
+            .args(["-rl", marker])
+            .arg(cluster.data_dir()),
+        "",
+    )?
+    .stdout;
+    ensure!(files.is_empty(), "a Secret is readable in {files}");
+    xebec(kubectl, "undo secret/large --yes")?;
+    ensure!(
+        get(kubectl, "secret/large")?["data"]["a"] == "A".repeat(1_398_000),
+        "the large Secret was not reverted"
+    );
+
+    fails(kubectl, "history secret/db --purge", "add --yes")?;
+    contains(
+        &xebec(kubectl, "history secret/db --purge --yes")?,
+        "Purged 2 changes",
+    )?;
+    ensure!(
+        changes(kubectl, "secret/db")?.is_empty() && changes(kubectl, "secret/large")?.len() == 3
+    );
+    Ok(())
+}
+
+#[test]
+fn the_journal_keeps_its_limits_and_can_be_turned_off() -> Result<()> {
+    let network = Network::new()?;
+    let flags = ["--disable-agent", "--history-max-size=1Mi"].map(str::to_owned);
+    let mut master = Machine::start(network.host(11)?, "server", "m", &flags)?;
+    let kubectl = &master.kubectl()?;
+    let count = |arguments, expected: std::ops::Range<usize>| {
+        until("the journal is trimmed", || {
+            let found = changes(kubectl, arguments)?.len();
+            ensure!(expected.contains(&found), "{arguments}: {found} changes");
+            Ok(())
+        })
+    };
+    until("the master is ready", || {
+        kubectl.run("create configmap quiet")
+    })?;
+    for letter in ["a", "b"].repeat(5) {
+        write_large(kubectl, "kube-public", "ConfigMap", letter, 100_000)?;
+    }
+    count("-n kube-public", 4..6)?;
+    count("-n default", 1..2)?;
+    for (flag, name, warning) in [
+        ("--history-retention=0", "off", "turned off"),
+        ("--history-retention=2s", "expires", ""),
+    ] {
+        master.arguments.push(flag.to_owned());
+        master.upgrade(binary()?)?;
+        until("the master is ready", || {
+            kubectl.run(&format!("create configmap {name}"))
+        })?;
+        count("-A", 0..1)?;
+        contains(&try_xebec(kubectl, "history")?.stderr, warning)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn nothing_is_recorded_beside_an_older_master_and_a_rollback_works() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(old) = released_at(RELEASES[2], &directory)? else {
+        return Ok(());
+    };
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    let mut first =
+        Machine::start_program(old.clone(), network.host(11)?, "server", "first", &flags)?;
+    let old_kubectl = &first.kubectl()?;
+    let token = until("the master is ready", || {
+        xebec(old_kubectl, "token create --role=server")
+    })?;
+    fails(old_kubectl, "history", "0.4 or later")?;
+    flags.extend([
+        format!("--join=https://{}:6443", first.host.address),
+        format!("--token={}", token.trim()),
+    ]);
+    let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
+    let kubectl = &second.kubectl()?;
+    until("the master is ready", || {
+        kubectl.run("create secret generic db")
+    })?;
+    contains(&try_xebec(kubectl, "history")?.stderr, "first runs 0.3.0")?;
+    ensure!(changes(kubectl, "-A")?.is_empty());
+
+    fails(kubectl, "undo secret/db --yes", "may not be recorded")?;
+    first.upgrade(binary()?)?;
+    until("the journal records", || {
+        ensure!(!xebec(kubectl, "history -o json")?.contains("paused"));
+        kubectl.run("delete secret db --ignore-not-found")
+    })?;
+    first.upgrade(old)?;
+    until("0.3 works with the journal's keys", || {
+        xebec(old_kubectl, "secrets-encrypt rotate-keys")
+    })?;
+    first.upgrade(binary()?)?;
+    until("the keys are rotated", || {
+        xebec(old_kubectl, "secrets-encrypt rotate-keys")
+    })?;
+    until("the Secret is restored", || {
+        xebec(kubectl, "undo secret/db --yes")
+    })?;
+    kubectl.run("get secret db").map(drop)
+}
