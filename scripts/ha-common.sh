@@ -33,7 +33,7 @@ start() {
 start_master() {
     local number=$1
     shift
-    start "$number" server --disable-agent --node-name "master-$number" --advertise-address "$NETWORK.$number" "$@"
+    start "$number" server --disable-agent --node-name "master-$number" --advertise-address "$NETWORK.$number" ${HA_SERVER_FLAG:+"$HA_SERVER_FLAG"} "$@"
 }
 
 start_agent() {

@@ -130,7 +130,7 @@ impl Engine {
     }
 
     fn read_failed(&self, error: rocksdb::Error) -> EngineError {
-        if error.kind() == rocksdb::ErrorKind::Corruption {
+        if error.kind() == rocksdb::ErrorKind::Corruption || crate::repair::is_damage(&error) {
             self.damage.get_or_init(|| error.to_string());
         }
         failed(error)
@@ -210,6 +210,11 @@ impl Engine {
     fn property(&self, families: &[Family], name: &str) -> u64 {
         let of = |family: &Family| self.db.property_int_value_cf(self.family(*family), name);
         families.iter().flat_map(of).flatten().sum()
+    }
+
+    /// What [`Self::compact`] rewrites at most.
+    pub fn table_bytes(&self) -> u64 {
+        self.property(&Family::ALL, "rocksdb.live-sst-files-size")
     }
 
     /// Bytes on disk, and an estimate of the live bytes among them, each value counted once: that is what etcd's quota

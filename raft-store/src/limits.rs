@@ -149,7 +149,7 @@ pub(crate) const BLOB_BYTES: u64 = 32 * 1024;
 pub(crate) const BLOB_GARBAGE_BYTES: u64 = 16 * 1024 * 1024;
 /// What compactions have removed is flushed once it amounts to this much, bytes.
 pub(crate) const REMOVED_BYTES_PER_FLUSH: usize = 1024 * 1024;
-/// A step that removes this many changes is flushed whatever their size.
+/// A compaction that removes this many changes is flushed whatever their size.
 pub(crate) const REMOVED_ROWS_PER_FLUSH: usize = 128;
 /// RocksDB write buffer per column family, bytes.
 pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;

@@ -18,7 +18,6 @@ from workload import manifests
 
 MASTERS = ("11", "12", "13")
 AGENTS = ("21", "22")
-ROUND_SECONDS = 20
 TIMEOUT = "--timeout=300s"
 
 
@@ -26,6 +25,8 @@ class Cluster:
     def __init__(self, program: Path) -> None:
         self.directory = Path(tempfile.mkdtemp())
         variables = {"XEBEC": str(program), "HA_DIR": str(self.directory)}
+        # The journal grows up to its limit by design.
+        variables["HA_SERVER_FLAG"] = "--history-max-size=4Mi"
         subprocess.run("scripts/ha.sh", env=os.environ | variables, stdout=subprocess.DEVNULL, check=True)
         self.kubectl(MASTERS[0], "delete --filename=packaging/examples/hello.yaml")
 
@@ -42,12 +43,13 @@ class Cluster:
             process = Path("/proc", (self.directory / f"{host}.pid").read_text().strip())
             status = (process / "status").read_text()
             if host in MASTERS:
-                name, data, metrics = f"master-{host}", "server/store/state", self.kubectl(host, "get --raw=/metrics")
+                name, data, metrics = f"master-{host}", "server", self.kubectl(host, "get --raw=/metrics")
             else:
                 name, data = f"agent-{host}", "agent"
                 metrics = self.kubectl(MASTERS[0], f"get --raw=/api/v1/nodes/{name}/proxy/metrics")
-            # Files may vanish while du counts them.
-            usage = subprocess.run(["du", "-sxk", self.directory / host / data], capture_output=True, check=False)
+            # Logs take longer than this test to reach their limits. Files may vanish while du counts them.
+            du = ["du", "-sxk", "--exclude=log", "--exclude=*.log", str(self.directory / host / data)]
+            usage = subprocess.run(du, capture_output=True, check=False)
             sample |= {
                 (name, "memory, MiB"): number_after("RssAnon:", status) / 1024,
                 (name, "threads"): number_after("Threads:", status),
@@ -96,6 +98,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("xebec", type=Path)
     parser.add_argument("--minutes", type=float, default=30)
+    parser.add_argument("--round-seconds", type=float, default=20, help="the shortest time between two rounds")
     parser.add_argument("--leak", action="store_true", help="keep each round's objects and watches: the test must fail")
     args = parser.parse_args()
     if "XEBEC_SANDBOX" not in os.environ:
@@ -105,7 +108,7 @@ def main() -> None:
     end = time.monotonic() + 60 * args.minutes
     while (start := time.monotonic()) < end or len(samples) < 9:
         run_round(cluster, len(samples), args.leak)
-        time.sleep(max(0, start + ROUND_SECONDS - time.monotonic()))
+        time.sleep(max(0, start + args.round_seconds - time.monotonic()))
         samples.append(cluster.sample())
         print(f"round {len(samples)}: {time.monotonic() - start:.0f} s", flush=True)
     if growing := report(samples):

@@ -1,9 +1,9 @@
 //! Background compaction: watches the compaction floor and removes unreadable revisions in small steps.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::quota::Quota;
@@ -17,26 +17,32 @@ use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
-/// Bytes of the changes that were removed since the last flush. A flush writes and syncs a dozen files, which is more than an
-/// idle cluster writes between two compactions.
-struct Unflushed(AtomicUsize);
+/// What was removed and still takes space. Getting it back costs more than an idle cluster writes between two compactions.
+#[derive(Default)]
+struct Removed {
+    /// Changes, by the latest compaction.
+    rows: usize,
+    /// Since the last flush.
+    bytes: usize,
+    /// Of large values, since the last merge.
+    blob_bytes: u64,
+}
 
-impl Unflushed {
-    fn is_due(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= limits::REMOVED_BYTES_PER_FLUSH
-    }
-
-    fn add(&self, view: &dyn Read, removals: &WriteSet) -> Result<(), EngineError> {
-        let rows = removals.family(Family::Rev);
-        if rows.len() >= limits::REMOVED_ROWS_PER_FLUSH {
-            self.0
-                .store(limits::REMOVED_BYTES_PER_FLUSH, Ordering::Relaxed);
-        }
-        for key in rows.keys().take_while(|_| !self.is_due()) {
+impl Removed {
+    fn add(&mut self, view: &dyn Read, removals: &WriteSet) -> Result<(), EngineError> {
+        for key in removals.family(Family::Rev).keys() {
             let bytes = view.get(Family::Rev, key)?.map_or(0, |row| row.len());
-            self.0.fetch_add(bytes, Ordering::Relaxed);
+            self.rows += 1;
+            self.bytes += bytes;
+            if bytes as u64 >= limits::BLOB_BYTES {
+                self.blob_bytes += bytes as u64;
+            }
         }
         Ok(())
+    }
+
+    fn is_worth_a_flush(&self) -> bool {
+        self.rows >= limits::REMOVED_ROWS_PER_FLUSH || self.bytes >= limits::REMOVED_BYTES_PER_FLUSH
     }
 }
 
@@ -51,15 +57,18 @@ pub async fn clean(
     metrics: Metrics,
 ) {
     // What the previous process left is not known.
-    let unflushed = Arc::new(Unflushed(limits::REMOVED_BYTES_PER_FLUSH.into()));
+    let removed = Arc::new(Mutex::new(Removed {
+        bytes: limits::REMOVED_BYTES_PER_FLUSH,
+        ..Removed::default()
+    }));
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
         let (view, quota, own_disk) = (view.clone(), quota.clone(), disk.clone());
-        let unflushed = unflushed.clone();
+        let removed = removed.clone();
         let step = move || {
             own_disk.retry_blocking(FOR_STATE, || {
-                clean_and_flush(&view, target, &quota, &own_disk, &unflushed)
+                clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock())
             })
         };
         match crate::threads::spawn_blocking(step).await {
@@ -85,10 +94,11 @@ fn clean_and_flush(
     floor: i64,
     quota: &Quota,
     disk: &Disk,
-    unflushed: &Unflushed,
+    removed: &mut Removed,
 ) -> Result<(), EngineError> {
-    let removed = clean_to(view, floor, unflushed)?;
-    if removed {
+    removed.rows = 0;
+    let was_behind = clean_to(view, floor, removed)?;
+    if was_behind {
         // The present view still sees what was removed, and while nobody writes it stays.
         renew(view)?;
     }
@@ -99,16 +109,22 @@ fn clean_and_flush(
     let engine = view.load().snapshot.engine().clone();
     // Removed rows occupy space until files are merged, which files full of removals cause. All of them are merged where space
     // is scarce.
-    if removed && unflushed.is_due() {
+    if was_behind && removed.is_worth_a_flush() {
         engine.flush()?;
-        unflushed.0.store(0, Ordering::Relaxed);
+        removed.bytes = 0;
     }
-    if quota.is_scarce(engine.size().1) {
+    // The old files go only at the end. Until then the copy must not make the disk low.
+    let can_copy = |bytes: u64| disk.has_space_for(2 * bytes + 4 * limits::DISK_RESERVE_BYTES);
+    // A blob becomes garbage only when a merge drops the reference to it.
+    let tables = engine.table_bytes();
+    let frees_blobs = removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES)
+        && disk.has_space_for(tables + FOR_STATE.bytes);
+    if frees_blobs || quota.is_scarce(engine.size().1) {
         engine.compact();
+        removed.blob_bytes = 0;
     }
     engine.collect_blobs(|blobs| {
-        blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES
-            && disk.has_space_for(blobs.live + FOR_STATE.bytes)
+        blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES && can_copy(blobs.live)
     })
 }
 
@@ -134,7 +150,7 @@ fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
 fn clean_to(
     view: &ArcSwap<Applied>,
     floor: i64,
-    unflushed: &Unflushed,
+    removed: &mut Removed,
 ) -> Result<bool, EngineError> {
     let mut writes = WriteSet::default();
     let mut engine = view.load().snapshot.engine().clone();
@@ -155,7 +171,7 @@ fn clean_to(
             limits::COMPACTION_STEP_REVISIONS,
             &mut writes,
         )?;
-        unflushed.add(&view.snapshot, &writes)?;
+        removed.add(&view.snapshot, &writes)?;
         fault::before_cleaning().map_err(|error| EngineError::Io(error.to_string()))?;
         engine.commit(&writes)?;
         writes.clear();

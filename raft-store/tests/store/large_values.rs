@@ -48,12 +48,13 @@ async fn a_few_live_values_do_not_keep_the_space_of_removed_ones() {
             .map(|file| file.len())
             .sum()
     };
+    for number in (0..150).filter(|number| number % 10 != 0) {
+        put(&store, &format!("k{number}"), "small").await;
+    }
+    store.compact(store.revision(), true).await.unwrap();
     let shrink = async {
         while on_disk() > 2 * 16 * VALUE_BYTES {
-            for number in (0..150).filter(|number| number % 10 != 0) {
-                put(&store, &format!("k{number}"), "small").await;
-            }
-            store.compact(store.revision(), true).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(100), shrink)
