@@ -26,6 +26,7 @@ use End::{By, ByConstant, NoMark, User, WithObject};
 
 const HELM: &str = "control-plane/addons/src/helm/chart.rs";
 const CONTROLLERS: &str = "control-plane/controllers/src";
+const VOLUME_REPORT: &str = "node/volumes/src/local/report.rs";
 
 /// Finalizers without a domain: the source text does not tell them from other words.
 const PLAIN_FINALIZERS: [(&str, &str); 2] = [
@@ -253,22 +254,10 @@ const MARKS: &[(&str, End)] = &[
         By("control-plane/controllers/src/volumes/protection/attributes_classes.rs"),
     ),
     ("local.xebec.io/keep-deleted", User),
-    (
-        "local.xebec.io/kept-volumes",
-        By("node/volumes/src/local/report.rs"),
-    ),
-    (
-        "local.xebec.io/room",
-        By("node/volumes/src/local/report.rs"),
-    ),
-    (
-        "local.xebec.io/unused-volumes",
-        By("node/volumes/src/local/report.rs"),
-    ),
-    (
-        "local.xebec.io/used-volumes",
-        By("node/volumes/src/local/report.rs"),
-    ),
+    ("local.xebec.io/kept-volumes", By(VOLUME_REPORT)),
+    ("local.xebec.io/room", By(VOLUME_REPORT)),
+    ("local.xebec.io/unused-volumes", By(VOLUME_REPORT)),
+    ("local.xebec.io/used-volumes", By(VOLUME_REPORT)),
     (
         "networking.k8s.io/service-cidr-finalizer",
         By("control-plane/controllers/src/service_cidr.rs"),
