@@ -27,7 +27,7 @@ class Cluster:
         variables = {"XEBEC": str(program), "HA_DIR": str(self.directory)}
         # The journal grows up to its limit by design.
         variables["HA_SERVER_FLAG"] = "--history-max-size=4Mi"
-        subprocess.run("scripts/ha.sh", env=os.environ | variables, stdout=subprocess.DEVNULL, check=True)
+        subprocess.run("scripts/ha.sh", env=os.environ | variables, check=True)
         self.kubectl(MASTERS[0], "delete --filename=packaging/examples/hello.yaml")
 
     def command(self, master: str, arguments: str) -> list[str]:
