@@ -49,7 +49,7 @@ pub enum Gap {
     Missing(i64),
     #[error("the segment {0} is damaged: {1}")]
     Segment(String, Damage),
-    #[error("{}", health::describe(.0))]
+    #[error("no snapshot for that moment can be read (try again if the storage was down): {}", health::describe(.0))]
     Snapshot(Box<Error>),
 }
 

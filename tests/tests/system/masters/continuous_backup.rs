@@ -1,6 +1,7 @@
 //! Continuous backup of three masters: restores to random moments, and the loss of all masters under load. Needs root.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -176,28 +177,33 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     Ok(())
 }
 
-/// Creates numbered Secrets until the master is gone. Returns when each was acknowledged.
+/// Creates numbered Secrets as long as `running` lives. Returns when each was acknowledged.
 #[tokio::main(flavor = "current_thread")]
-async fn load(kubeconfig: Kubeconfig) -> Result<Vec<Instant>> {
+async fn load(kubeconfig: Kubeconfig, running: Weak<()>) -> Result<Vec<Instant>> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut config =
         kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     config.proxy_url = None;
     let secrets = kube::Api::<Secret>::namespaced(config.try_into()?, "default");
     let (mut acknowledged, options) = (Vec::new(), kube::api::PostParams::default());
-    loop {
+    while running.strong_count() > 0 {
         let secret = json!({"metadata": {"name": acknowledged.len().to_string()}, "stringData": {"k": "v".repeat(1000)}});
         let secret = serde_json::from_value(secret)?;
-        match tokio::time::timeout(Duration::from_secs(15), secrets.create(&options, &secret)).await
+        match tokio::time::timeout(Duration::from_secs(5), secrets.create(&options, &secret)).await
         {
             Ok(Ok(_)) => acknowledged.push(Instant::now()),
-            _ => return Ok(acknowledged),
+            // An earlier attempt has succeeded after its timeout.
+            Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
+                acknowledged.push(Instant::now())
+            }
+            _ => {}
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+    Ok(acknowledged)
 }
 
-/// Prints the seconds that were lost. `BACKUP_WRITES` moves the moment of the loss.
+/// Prints the seconds that were lost. `BACKUP_WRITES` delays the loss until so many Secrets exist.
 #[test]
 fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
@@ -220,7 +226,9 @@ fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Res
     let kubectl = start(&mut masters[leader])?;
     xebec(kubectl.kubeconfig(), &["secrets-encrypt", "rotate-keys"])?;
     let kubeconfig = Kubeconfig::read_from(kubectl.kubeconfig())?;
-    let load = std::thread::spawn(move || load(kubeconfig));
+    let running = Arc::new(());
+    let weak = Arc::downgrade(&running);
+    let load = std::thread::spawn(move || load(kubeconfig, weak));
     until("the load runs", || kubectl.run("get secret 0"))?;
     let begun = Timestamp::now();
     until("the only timeline has some of the load", || {
@@ -237,12 +245,13 @@ fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Res
         );
         Ok(())
     })?;
-    let writes = std::env::var("BACKUP_WRITES").unwrap_or_else(|_| "500".to_owned());
+    let writes = std::env::var("BACKUP_WRITES").unwrap_or_else(|_| "0".to_owned());
     until("the load goes on", || {
         kubectl.run(&format!("get secret {writes}"))
     })?;
     masters.iter_mut().try_for_each(Machine::kill)?;
     let destroyed = Instant::now();
+    drop(running);
     let acknowledged = load.join().ok().context("the load has panicked")??;
     drop(masters);
 
