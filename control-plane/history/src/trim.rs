@@ -33,6 +33,11 @@ impl History {
     /// Runs until it is dropped; the API server must have started. `space` fails while the journal pauses for lack of space.
     pub async fn maintain(&self, space: &Check) {
         let is_off = self.limits.age.is_zero();
+        let expiry_interval = if is_off {
+            EXPIRY_INTERVAL
+        } else {
+            EXPIRY_INTERVAL.min(self.limits.age)
+        };
         let distrust = CLOCK_DISTRUST.min(self.limits.age);
         let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
         let mut trimmed_to = u64::MAX;
@@ -57,26 +62,20 @@ impl History {
                 (false, false) => self.limits.bytes,
             };
             trimmed_to = trimmed_to.max(limit);
-            if expires || limit < trimmed_to || self.has_grown() {
+            let has_grown = self.has_grown();
+            if expires || limit < trimmed_to || has_grown {
                 self.added.store(0, Ordering::Relaxed);
                 let oldest = Timestamp::now()
                     .checked_sub(self.limits.age)
                     .ok()
                     .filter(|_| expires);
-                trimmed_to = match self.trim(limit, oldest).await {
-                    Ok(()) => limit,
-                    Err(status) => {
-                        tracing::warn!(%status, "failed to trim the journal; retrying");
-                        u64::MAX
-                    }
-                };
-                if expires && trimmed_to == limit {
-                    next_expiry = Instant::now()
-                        + EXPIRY_INTERVAL.min(if is_off {
-                            Duration::MAX
-                        } else {
-                            self.limits.age
-                        });
+                trimmed_to = u64::MAX;
+                match self.trim(limit, oldest).await {
+                    Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
+                    // Entries are counted before they are committed, so the next round looks again.
+                    Ok(()) if has_grown => {}
+                    Ok(()) => trimmed_to = limit,
+                    Err(status) => tracing::warn!(%status, "failed to trim the journal; retrying"),
                 }
             }
             let _ = tokio::time::timeout(SPACE_INTERVAL, self.grown.notified()).await;

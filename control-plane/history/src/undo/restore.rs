@@ -186,8 +186,12 @@ impl Undo<'_> {
         let conflict = |note| Decision::new(Effect::Conflict, note);
         match entry.change.group_resource() {
             PODS => Decision::new(Effect::Skip, "a pod of this name exists"),
-            CLAIMS => conflict(
-                "a newer claim has this name; scale its workload to 0 and delete it, to get the earlier data back",
+            CLAIMS => Decision::new(
+                Effect::Conflict,
+                format!(
+                    "a newer claim has this name; scale its workload to 0, delete it, and undo with --change {}",
+                    self.root.change.id
+                ),
             ),
             NAMESPACES if !overwrite => conflict(
                 "a newer namespace has this name; --overwrite restores the objects into it",

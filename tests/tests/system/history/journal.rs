@@ -73,7 +73,7 @@ fn routine_writes_are_left_out() -> Result<()> {
     let shown = xebec(kubectl, "history -n shop --since=1h --limit=1")?;
     contains(
         &shown,
-        "pod/shell  system:admin as system:serviceaccount:default:operator  kubectl",
+        "pod/shell  kubernetes-admin as system:serviceaccount:default:operator  kubectl",
     )?;
     ensure!(
         changes(kubectl, "-A --since=0s")?.is_empty()

@@ -274,7 +274,7 @@ impl Model {
             let cause = match (&change["undoOf"], &change["cascade"]) {
                 (Value::Number(_), _) => "undo",
                 (_, Value::Bool(true)) => "cascade",
-                _ if change["user"] == "system:admin" => "user",
+                _ if change["user"] == "kubernetes-admin" => "user",
                 _ => "controller",
             };
             format!(

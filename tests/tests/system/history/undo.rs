@@ -120,7 +120,7 @@ fn a_deletion_is_undone_with_all_that_it_took_along() -> Result<()> {
     kubectl.run_with(APPLY, &SHOP.replace("replicas: 2", "replicas: 3"))?;
     let log = std::fs::read_to_string(cluster.data_dir().join("server/audit.log"))?;
     let is_restoration = |line: &str| {
-        ["\"create\"", "/widgets\"", "\"xebec/", "system:admin"]
+        ["\"create\"", "/widgets\"", "\"xebec/", "kubernetes-admin"]
             .iter()
             .all(|part| line.contains(part))
     };

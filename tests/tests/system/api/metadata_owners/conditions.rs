@@ -3,6 +3,11 @@
 /// Every file that writes conditions, the types that it writes, and when they change.
 pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
     (
+        "control-plane/history/src/undo/kinds.rs",
+        &[],
+        "restores a status, which its controller then keeps",
+    ),
+    (
         "control-plane/api-server/src/aggregator/availability.rs",
         &["Available"],
         "asked again every 30 s, and whenever the Service changes",
