@@ -27,10 +27,14 @@ pub struct BlobUsage {
 }
 
 impl Engine {
+    /// The size of the blob files, garbage included.
+    pub fn blob_bytes(&self) -> u64 {
+        self.property(&FAMILIES, "rocksdb.live-blob-file-size")
+    }
+
     /// RocksDB checks only its tables when it opens. It would miss a lost or truncated blob file until a client reads from it.
     pub(super) fn verify_blob_files(&self) -> Result<(), EngineError> {
-        let expected = || self.property(&FAMILIES, "rocksdb.live-blob-file-size");
-        let before = expected();
+        let before = self.blob_bytes();
         let path = &self.directory.path;
         let files = std::fs::read_dir(path).map_err(|error| EngineError::Io(error.to_string()))?;
         let blobs = files
@@ -41,7 +45,7 @@ impl Engine {
             .map(|file| file.len())
             .sum();
         // A merge may have added or deleted files meanwhile.
-        if found < before && before == expected() {
+        if found < before && before == self.blob_bytes() {
             let path = path.display();
             return Err(EngineError::Io(format!(
                 "{path} is corrupted: its blob files have {found} of {before} bytes"

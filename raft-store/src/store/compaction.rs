@@ -117,8 +117,8 @@ fn clean_and_flush(
     let can_copy = |bytes: u64| disk.has_space_for(2 * bytes + 4 * limits::DISK_RESERVE_BYTES);
     // A blob becomes garbage only when a merge drops the reference to it.
     let tables = engine.table_bytes();
-    let frees_blobs = removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES)
-        && disk.has_space_for(tables + FOR_STATE.bytes);
+    let frees_blobs =
+        removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES) && can_copy(tables);
     if frees_blobs || quota.is_scarce(engine.size().1) {
         engine.compact();
         removed.blob_bytes = 0;
@@ -171,7 +171,10 @@ fn clean_to(
             limits::COMPACTION_STEP_REVISIONS,
             &mut writes,
         )?;
-        removed.add(&view.snapshot, &writes)?;
+        // Counting reads each row.
+        if !removed.is_worth_a_flush() || engine.blob_bytes() > 0 {
+            removed.add(&view.snapshot, &writes)?;
+        }
         fault::before_cleaning().map_err(|error| EngineError::Io(error.to_string()))?;
         engine.commit(&writes)?;
         writes.clear();

@@ -15,7 +15,7 @@ use super::{ENCRYPTED_PREFIXES, EncryptionError, SECRETS_PREFIX, is_history};
 use crate::storage::store::{Compare, Entry, KeyRange, Op, Revision, Store, Txn};
 
 /// Entries that one read fetches.
-const PAGE_ENTRIES: usize = 500;
+const PAGE_ENTRIES: usize = 100;
 /// Values that are written at the same time, so that the store can flush them together.
 const CONCURRENT: usize = 16;
 
