@@ -293,21 +293,14 @@ async fn start(
     };
     let mut extensions =
         extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
-    let history = journal::new(args, &store, &versions);
-    extensions.push(history.clone());
+    let history = journal::prepare(args, &store, &versions, &mut extensions);
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let mut config = control_plane_config(args, identified, &settings, store.status().cluster_id);
     config.local_storage &= !record.disable_local_storage;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
-    let control_plane = ControlPlane::start(
-        config,
-        pki.clone(),
-        Arc::new(embedded),
-        leadership(&store),
-        living.clone(),
-        extensions,
-    )
-    .await?;
+    let (embedded, terms, peers) = (Arc::new(embedded), leadership(&store), living.clone());
+    let control_plane =
+        ControlPlane::start(config, pki.clone(), embedded, terms, peers, extensions).await?;
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
         settings::save(&settings.borrow().clone(), server)?;

@@ -72,7 +72,7 @@ pub trait Master: Send + Sync + 'static {
     /// Asked before each entry, so it must be cheap.
     fn pause(&self) -> Option<Pause>;
 
-    /// Asked every few seconds.
+    /// Asked every few seconds, and whenever the journal has grown much.
     fn space(&self) -> Space;
 
     fn is_leader(&self) -> bool;

@@ -20,14 +20,27 @@ const FRACTION: u64 = 16;
 
 impl History {
     pub(crate) fn count_added(&self, bytes: u64) {
-        self.added.fetch_add(bytes, Ordering::Relaxed);
-        if self.has_grown() {
+        let (before, step) = (self.added.fetch_add(bytes, Ordering::Relaxed), self.step());
+        if before / step < (before + bytes) / step {
+            // A large deletion could fill the quota during one trim, and trimming frees nothing until a compaction.
+            self.measure_space();
             self.grown.notify_one();
         }
     }
 
+    fn step(&self) -> u64 {
+        (self.limits.bytes / FRACTION).max(1)
+    }
+
+    fn measure_space(&self) -> Space {
+        let left = self.master.space();
+        self.is_space_scarce
+            .store(left != Space::Enough, Ordering::Relaxed);
+        left
+    }
+
     fn has_grown(&self) -> bool {
-        self.added.load(Ordering::Relaxed) > self.limits.bytes / FRACTION
+        self.added.load(Ordering::Relaxed) >= self.step()
     }
 
     /// Runs until it is dropped; the API server must have started. `space` fails while the journal pauses for lack of space.
@@ -42,10 +55,8 @@ impl History {
         let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
         let mut trimmed_to = u64::MAX;
         loop {
-            let left = self.master.space();
-            let is_scarce = left != Space::Enough;
-            self.is_space_scarce.store(is_scarce, Ordering::Relaxed);
-            match is_scarce && !is_off {
+            let left = self.measure_space();
+            match left != Space::Enough && !is_off {
                 true => space.fail(format_args!(
                     "changes are not recorded: {}",
                     Pause::LowSpace

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_server::TASK_FIX;
+use api_server::{Extension, TASK_FIX};
 use futures::FutureExt;
 use health::Health;
 use history::{History, Master, Pause, Space};
@@ -55,16 +55,23 @@ impl Master for ThisMaster {
     }
 }
 
-pub(super) fn new(args: &ServerArgs, store: &Store, versions: &Versions) -> Arc<History> {
+pub(super) fn prepare(
+    args: &ServerArgs,
+    store: &Store,
+    versions: &Versions,
+    extensions: &mut Vec<Arc<dyn Extension>>,
+) -> Arc<History> {
     let (store, versions, quota) = (store.clone(), versions.clone(), args.quota.bytes());
-    History::new(
+    let history = History::new(
         args.journal.limits(quota),
         ThisMaster {
             store,
             versions,
             quota,
         },
-    )
+    );
+    extensions.push(history.clone());
+    history
 }
 
 pub(super) fn maintain(history: Arc<History>, health: &Health, lifetime: &Lifetime) {
