@@ -16,6 +16,8 @@ use crate::cli::ServerArgs;
 
 /// Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
 const SINCE: Version = Version::new(0, 4, 0);
+/// What the concurrent deletions of a collection may add after the journal has paused.
+const IN_FLIGHT_BYTES: u64 = 48 << 20;
 const SPACE_FIX: &str = "delete objects, raise --quota-backend-bytes, or free disk space";
 
 struct ThisMaster {
@@ -38,12 +40,13 @@ impl Master for ThisMaster {
 
     fn space(&self) -> Space {
         let free = self.store.disk_status().free_bytes;
-        let percent = (self.store.status().db_size_in_use * 100)
-            .checked_div(self.quota)
-            .unwrap_or(0);
-        if self.store.is_out_of_space() || percent >= 90 || free < DISK_RESERVE_BYTES * 3 / 2 {
+        let used = self.store.status().db_size_in_use;
+        let percent = |bytes: u64| (bytes * 100).checked_div(self.quota).unwrap_or(0);
+        let margin = IN_FLIGHT_BYTES.clamp(self.quota / 10, self.quota / 3);
+        if self.store.is_out_of_space() || percent(used) >= 90 || free < DISK_RESERVE_BYTES * 3 / 2
+        {
             Space::Critical
-        } else if percent >= 80 || free < DISK_RESERVE_BYTES * 2 {
+        } else if percent(used + margin) >= 90 || free < DISK_RESERVE_BYTES * 2 {
             Space::Scarce
         } else {
             Space::Enough

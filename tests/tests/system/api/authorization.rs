@@ -41,7 +41,6 @@ async fn every_route_needs_its_own_permission_and_shows_and_changes_no_more() ->
         reads::a_namespace_shows_its_own(&api, &resources, &fixture).await,
         writes::nothing_is_made_without_create(&api, &resources).await,
         writes::subresources_change_their_part(&api, &resources, &fixture).await,
-        history::history_and_undo_need_all_their_permissions(&api).await,
     ];
     let wrong = results.into_iter().filter_map(Result::err);
     let wrong: Vec<String> = wrong.map(|error| format!("{error:#}")).collect();

@@ -170,6 +170,29 @@ fn the_journal_keeps_its_limits_and_can_be_turned_off() -> Result<()> {
 }
 
 #[test]
+fn a_large_deletion_does_not_fill_the_quota() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--quota-backend-bytes=20000000"])?;
+    let kubectl = &cluster.kubectl()?;
+    let secret =
+        json!({"metadata": {"generateName": "large-"}, "data": {"a": "A".repeat(1_000_000)}})
+            .to_string();
+    let create = || {
+        kubectl
+            .run_with(
+                "create --raw /api/v1/namespaces/default/secrets -f -",
+                &secret,
+            )
+            .map(drop)
+    };
+    (0..12).try_for_each(|_| create())?;
+    until("the journal pauses", || {
+        fails(kubectl, "status", "changes are not recorded")
+    })?;
+    kubectl.run("delete --raw /api/v1/namespaces/default/secrets")?;
+    create()
+}
+
+#[test]
 fn nothing_is_recorded_beside_an_older_master_and_a_rollback_works() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(old) = released_at(RELEASES[2], &directory)? else {

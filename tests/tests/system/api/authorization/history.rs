@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::eventually_async;
+use tests::{Cluster, eventually_async};
 
 use super::account::{Account, Api};
 
@@ -65,7 +65,11 @@ async fn change(api: &Api, namespace: &str) -> Result<String> {
         .to_owned())
 }
 
-pub async fn history_and_undo_need_all_their_permissions(api: &Api) -> Result<()> {
+/// In a cluster of its own, because no namespace can be deleted among the other routes' examples.
+#[tokio::test]
+async fn history_and_undo_need_all_their_permissions() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let api = &Api::new(cluster.client_without_retries().await?);
     create_namespace(api).await?;
     let (own, foreign) = (
         change(api, NAMESPACE).await?,
@@ -117,8 +121,11 @@ pub async fn history_and_undo_need_all_their_permissions(api: &Api) -> Result<()
             "{account:?}: {plan:?}"
         );
     }
+    an_owner_stays_inside(api, &own, &foreign).await
+}
 
-    // All permissions in a namespace reach neither its predecessor, nor other namespaces, nor the cluster, and purge nothing.
+/// All permissions in a namespace reach neither its predecessor, nor other namespaces, nor the cluster, and purge nothing.
+async fn an_owner_stays_inside(api: &Api, own: &str, foreign: &str) -> Result<()> {
     api.admin("DELETE", NAMESPACE, Value::Null).await?.ok()?;
     create_namespace(api).await?;
     let owner = Account::with(["owner".to_owned()]);
