@@ -49,7 +49,7 @@ run_part() {
     soak)
         scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
             scripts/build-example-image.sh "$CARGO_TARGET_DIR/xebec-example.tar" &&
-            scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}"
+            scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}" ${SOAK_LEAK:+--leak}
         ;;
     platforms) tests/platforms/test.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
