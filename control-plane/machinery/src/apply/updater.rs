@@ -19,7 +19,6 @@ use super::shape::TypeRef;
 use super::versions::OtherVersion;
 use super::walk::fields_of;
 use super::{ApplyError, Conflict, FieldManager, ObjectType};
-use crate::lookup::any_value;
 
 /// Bytes of conflicts that are reported of one apply; the rest is counted.
 const MAX_CONFLICT_BYTES: usize = 256 * 1024;
@@ -93,9 +92,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         let fields = fields_of(root, config).recursive_difference(self.0.reset);
         let last = managers.remove(manager);
         let time = last.as_ref().and_then(|last| last.time.clone());
-        let applied = self.owned(fields, time);
-        let last = last.filter(|last| may_prune(last, &applied, &merged, config));
-        managers.insert(manager.clone(), applied);
+        managers.insert(manager.clone(), self.owned(fields, time));
         let pruned = match &last {
             Some(last) => self.prune(&merged, &managers, last).map_err(|error| {
                 ApplyError::Internal(format!("failed to prune fields: {error}"))
@@ -275,15 +272,6 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 }
 
-/// Most applies state every field that they stated the last time. Those remove nothing, unless a null or an empty list leaves a
-/// stated field without content.
-fn may_prune(last: &VersionedSet, applied: &VersionedSet, merged: &Value, config: &Value) -> bool {
-    last.api_version != applied.api_version
-        || !last.fields.clone().difference(&applied.fields).is_empty()
-        || any_value(config, Value::is_null)
-        || any_value(merged, |value| value.as_array().is_some_and(Vec::is_empty))
-}
-
 /// The fields that others own, as far as they are reported.
 #[derive(Default)]
 struct Conflicts {
@@ -319,77 +307,6 @@ impl Conflicts {
         match self.from_request.is_empty() {
             true => Ok(()),
             false => Err(ApplyError::Conflicts(self.from_request)),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-    use serde_json::json;
-
-    use super::*;
-    use crate::schema::Schema;
-
-    /// Each member is absent at times, and null now and then.
-    fn object(members: Vec<(&'static str, BoxedStrategy<Value>)>) -> BoxedStrategy<Value> {
-        let members = members.into_iter().map(|(name, value)| {
-            let value = prop_oneof![20 => value, 1 => Just(Value::Null)];
-            prop::option::weighted(0.6, (Just(name), value))
-        });
-        Vec::from_iter(members)
-            .prop_map(|members| Value::from_iter(members.into_iter().flatten()))
-            .boxed()
-    }
-
-    /// With a map, an atomic map, a set, a list with keys, and structs.
-    fn pod() -> BoxedStrategy<Value> {
-        let word = || "[xy]".prop_map(Value::from).boxed();
-        let map = || object(vec![("a", word()), ("b", word())]);
-        let set = prop::collection::btree_set("[xy]", 0..3).prop_map(Value::from_iter);
-        let container = object(vec![
-            ("image", word()),
-            ("resources", object(vec![("limits", map())])),
-        ]);
-        let containers = prop::collection::btree_map("[ab]", container, 0..3).prop_map(|all| {
-            Value::from_iter(all.into_iter().map(|(name, mut container)| {
-                container["name"] = json!(name);
-                container
-            }))
-        });
-        object(vec![
-            (
-                "metadata",
-                object(vec![("labels", map()), ("finalizers", set.boxed())]),
-            ),
-            (
-                "spec",
-                object(vec![
-                    ("nodeSelector", map()),
-                    ("containers", containers.boxed()),
-                ]),
-            ),
-        ])
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(3000))]
-
-        #[test]
-        fn pruning_is_skipped_only_where_it_removes_nothing(
-            live in pod(), config in pod(), before in prop::option::of(pod()), others in pod(),
-        ) {
-            let object_type = Schema::global().kind("", "v1", "Pod").expect("a known kind");
-            let reset = &FieldSet::default();
-            let writer = FieldManager { object_type, api_version: "v1", manager: "a", subresource: "", reset, now: "", versions: None };
-            let updater = Updater(&writer);
-            let owned = |object: &Value| updater.owned(fields_of(object_type.root(), object), None);
-            let merged = merge(object_type.root(), &live, &config).expect("items have names");
-            let last = owned(before.as_ref().unwrap_or(&config));
-            if !may_prune(&last, &owned(&config), &merged, &config) {
-                let managers = [("a", &config), ("b", &others)].map(|(name, object)| (Manager::new(name, true, "v1", ""), owned(object)));
-                prop_assert_eq!(updater.prune(&merged, &Managers::from(managers), &last), Ok(None));
-            }
         }
     }
 }
