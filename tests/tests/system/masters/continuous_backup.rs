@@ -1,6 +1,7 @@
 //! Continuous backup of three masters: restores to random moments, and the loss of all masters under load. Needs root.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -203,6 +204,25 @@ async fn load(kubeconfig: Kubeconfig, running: Weak<()>) -> Result<Vec<Instant>>
     Ok(acknowledged)
 }
 
+/// Waits until the bucket has a change from after this call.
+fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
+    let begun = Timestamp::now();
+    until("the only timeline has some of the load", || {
+        let listed = command("snapshot list", s3, folder)?.ok()?;
+        let row: Vec<_> = listed
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect();
+        ensure!(
+            row[0] == "1" && row[2].parse::<Timestamp>()? > begun,
+            "{listed}"
+        );
+        Ok(())
+    })
+}
+
 /// Prints the seconds that were lost. `BACKUP_WRITES` delays the loss until so many Secrets exist.
 #[test]
 fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Result<()> {
@@ -230,21 +250,7 @@ fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Res
     let weak = Arc::downgrade(&running);
     let load = std::thread::spawn(move || load(kubeconfig, weak));
     until("the load runs", || kubectl.run("get secret 0"))?;
-    let begun = Timestamp::now();
-    until("the only timeline has some of the load", || {
-        let listed = command("snapshot list", &s3, storage.path())?.ok()?;
-        let row: Vec<_> = listed
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
-        ensure!(
-            row[0] == "1" && row[2].parse::<Timestamp>()? > begun,
-            "{listed}"
-        );
-        Ok(())
-    })?;
+    await_upload(&s3, storage.path())?;
     let writes = std::env::var("BACKUP_WRITES").unwrap_or_else(|_| "0".to_owned());
     until("the load goes on", || {
         kubectl.run(&format!("get secret {writes}"))
