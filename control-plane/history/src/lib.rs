@@ -129,6 +129,11 @@ impl Extension for History {
         self.host.get_or_init(|| host);
     }
 
+    fn records(&self, write: &Write<'_>) -> bool {
+        // `before` and `after` may be in different versions here, so they cannot be compared.
+        self.pause().is_none() && !record::is_routine(write)
+    }
+
     fn record(&self, write: &Write<'_>) -> Vec<Op> {
         let Some(action) = record::action(write).filter(|_| self.pause().is_none()) else {
             return Vec::new();

@@ -49,13 +49,7 @@ pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
     if resource == NAMESPACES && write.after.is_none() && write.before.is_some_and(is_terminating) {
         return Some(Action::Finalize);
     }
-    let is_routine = match write.origin.remote {
-        Some(_) => write.user.name.starts_with("system:node:"),
-        // Add-ons apply and prune for whoever edits the manifests. Their other writes are their own records.
-        None if write.user.name == ADDONS => !matches!(write.info.verb, "patch" | "delete"),
-        None => !(write.info.verb.starts_with("delete") && is_cascade(write)),
-    };
-    if is_routine || matches!(write.info.subresource.as_str(), "status" | "binding") {
+    if is_routine(write) {
         return None;
     }
     match (write.before, write.after) {
@@ -68,6 +62,17 @@ pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
             (!(is_cascade(write) && is_regenerated(resource, before))).then_some(Action::Delete)
         }
     }
+}
+
+/// Whether the author or the subresource shows that the write is part of the cluster's own work.
+pub(crate) fn is_routine(write: &Write<'_>) -> bool {
+    let is_by_component = match write.origin.remote {
+        Some(_) => write.user.name.starts_with("system:node:"),
+        // Add-ons apply and prune for whoever edits the manifests. Their other writes are their own records.
+        None if write.user.name == ADDONS => !matches!(write.info.verb, "patch" | "delete"),
+        None => !(write.info.verb.starts_with("delete") && is_cascade(write)),
+    };
+    is_by_component || matches!(write.info.subresource.as_str(), "status" | "binding")
 }
 
 fn is_terminating(object: &[u8]) -> bool {

@@ -106,6 +106,12 @@ pub trait Extension: Send + Sync + 'static {
     /// Called once, before the server's first write.
     fn start(&self, _host: Arc<dyn Host>) {}
 
+    /// Whether [`Self::record`] has a use for a write. It is asked before the earlier object is read from the store, where the cache
+    /// has only a converted one.
+    fn records(&self, _write: &Write<'_>) -> bool {
+        false
+    }
+
     /// Operations that join the transaction of a write. Every write calls this, so it must be cheap.
     fn record(&self, _write: &Write<'_>) -> Vec<Op> {
         Vec::new()

@@ -85,18 +85,6 @@ async fn recorded(
     current: Option<&CachedObject>,
     after: Option<&[u8]>,
 ) -> Result<Vec<Op>, Status> {
-    // A webhook has converted `current`. If the store has a newer object by now, the transaction fails anyway.
-    let unconverted = match current.filter(|_| resource.view.is_some()) {
-        Some(current) => {
-            core.store
-                .get(&storage_key(resource, &current.key)?)
-                .await
-                .map_err(from_store)?
-                .0
-        }
-        None => None,
-    };
-    let unconverted = unconverted.as_ref().map(|entry| &*entry.value);
     let cached = current.map(CachedObject::json);
     let write = Write {
         user: &cx.user,
@@ -104,12 +92,29 @@ async fn recorded(
         info: &cx.info,
         headers: &cx.headers,
         kind: &resource.kind,
-        before: unconverted.or(cached.as_ref().map(|json| &json[..])),
+        before: cached.as_ref().map(|json| &json[..]),
         after,
     };
-    Ok(core
-        .extensions
-        .iter()
+    let extensions = || core.extensions.iter();
+    // A webhook has converted `current`. If the store has a newer object by now, the transaction fails anyway.
+    let unconverted = match current.filter(|_| resource.view.is_some()) {
+        Some(_) if !extensions().any(|extension| extension.records(&write)) => {
+            return Ok(Vec::new());
+        }
+        Some(current) => {
+            let key = storage_key(resource, &current.key)?;
+            core.store.get(&key).await.map_err(from_store)?.0
+        }
+        None => None,
+    };
+    let write = Write {
+        before: unconverted
+            .as_ref()
+            .map(|entry| &*entry.value)
+            .or(write.before),
+        ..write
+    };
+    Ok(extensions()
         .flat_map(|extension| extension.record(&write))
         .collect())
 }
