@@ -141,6 +141,7 @@ impl ApiServer {
             documents: config.documents,
             extensions: config.extensions,
             health: config.health,
+            unchanged_applies: Default::default(),
             event_leases: EventLeases::default(),
             encryption,
             kubelet_tls: config.kubelet_tls,

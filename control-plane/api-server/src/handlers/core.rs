@@ -15,6 +15,7 @@ use crate::endpoints::heavy::HeavyWork;
 use crate::handlers::Settings;
 use crate::handlers::extension::{Extension, VirtualResource};
 use crate::handlers::resource_metrics::Scraper;
+use crate::handlers::verbs::UnchangedApplies;
 use crate::metrics::Metrics;
 use crate::registry::snapshot::Registry;
 use crate::storage::cache::Caches;
@@ -46,6 +47,7 @@ pub(crate) struct Core {
     /// The checks of this master, which `/readyz` shows.
     pub health: Health,
     pub event_leases: EventLeases,
+    pub unchanged_applies: UnchangedApplies,
     pub audit: Option<Auditor>,
     /// Where secrets are encrypted in the store: the same store as `store`.
     pub encryption: Option<EncryptedStore>,

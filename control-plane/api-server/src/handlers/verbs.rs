@@ -30,6 +30,7 @@ use crate::endpoints::{Context, Response, warnings};
 use crate::handlers::{Core, nonresource, subresources, virtual_resources};
 use crate::registry::Resource;
 
+pub(crate) use apply::UnchangedApplies;
 pub(crate) use delete::delete_object;
 pub(crate) use get::latest;
 pub(crate) use patch::patch_object;

@@ -1,11 +1,17 @@
 //! apply: server-side apply, a patch that states what one manager wants and respects what others own.
 
-use api_machinery::{ObjectExt, ObjectMutExt, Status, StrictError};
+mod unchanged;
+
+use std::sync::LazyLock;
+
+use api_machinery::{ObjectExt, ObjectMutExt, Status, StrictError, same};
 use bytes::Bytes;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use self::unchanged::RequestHash;
+pub(crate) use self::unchanged::UnchangedApplies;
 use super::update::{Change, UpdatePath, update_object};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
@@ -32,16 +38,25 @@ pub(super) async fn apply_object(
     let dry_run = cx.query.dry_run("PatchOptions")?;
     let validation = cx.query.field_validation("PatchOptions")?;
     let body = body.read().await?;
-    let (config, repeated) = crate::endpoints::yaml::parse(&body)
-        .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
+    let request = RequestHash::new(cx, resource, &body);
+    let unchanged_at = request.and_then(|request| core.unchanged_applies.get(request));
+    let parsed = LazyLock::new(|| {
+        crate::endpoints::yaml::parse(&body)
+            .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))
+    });
+    // A body that is remembered is known to parse.
+    if unchanged_at.is_none() {
+        parsed.as_ref().map_err(Status::clone)?;
+    }
     let expected = Expected {
         api_version: &resource.api_version,
         kind: &resource.kind.kind,
     };
     let found: Mutex<Vec<StrictError>> = Mutex::default();
     let merged = |current: Option<&Value>, conversions: &Conversions| {
-        let mut object = field_manager::merge(cx, resource, conversions, current, &config)?;
-        if let (FieldValidation::Strict, Some(error)) = (validation, &repeated) {
+        let (config, repeated) = parsed.as_ref().map_err(Status::clone)?;
+        let mut object = field_manager::merge(cx, resource, conversions, current, config)?;
+        if let (FieldValidation::Strict, Some(error)) = (validation, repeated) {
             let why = format!("error strict decoding YAML: {error}");
             return Err(Status::bad_request(why));
         }
@@ -57,9 +72,18 @@ pub(super) async fn apply_object(
         Ok::<_, Status>(object)
     };
     let change = |current: &Value, conversions: &Conversions| {
+        if unchanged_at.is_some() && unchanged_at == unchanged::revision(current) {
+            return Ok(current.clone());
+        }
         let mut object = merged(Some(current), conversions)?;
         if object.resource_version().is_empty() {
             object.set(&["metadata", "resourceVersion"], current.resource_version());
+        }
+        if let Some(request) = request
+            && found.lock().is_empty()
+            && same(&object, current)
+        {
+            core.unchanged_applies.insert(request, current);
         }
         Ok(object)
     };

@@ -1,0 +1,154 @@
+//! Remembers the applies whose merge changed nothing. GitOps controllers repeat those every few minutes.
+//!
+//! A merge is a pure function of the request, the schema and the stored object. While all three stay the same, the stored object
+//! takes the place of its result. Admission and validation run as for any other apply, and may still change or reject the object.
+
+use api_machinery::ObjectExt;
+use lru_cache::Lru;
+use parking_lot::Mutex;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use crate::endpoints::Context;
+use crate::registry::Resource;
+use crate::storage::store::Revision;
+
+/// So many applies are remembered at least. They need at most 3 MB.
+const APPLIES_LIMIT: usize = 14_000;
+
+/// A hash of all that a merge depends on, apart from the stored object.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct RequestHash([u8; 32]);
+
+impl RequestHash {
+    /// `None` where a conversion webhook takes part in the merge, since its results may change.
+    pub fn new(cx: &Context, resource: &Resource, body: &[u8]) -> Option<Self> {
+        let versions = resource.versions.as_ref();
+        if versions.is_some_and(|versions| versions.converter.is_some()) {
+            return None;
+        }
+        let schema = resource.crd_state.as_ref().map_or(0, |crd| crd.revision());
+        let parts: [&[u8]; 9] = [
+            resource.api_version.as_bytes(),
+            resource.kind.plural.as_bytes(),
+            &schema.to_le_bytes(),
+            cx.info.namespace.as_bytes(),
+            cx.info.name.as_bytes(),
+            cx.info.subresource.as_bytes(),
+            cx.query.field_manager.as_bytes(),
+            &[u8::from(cx.query.force == Some(true))],
+            body,
+        ];
+        let mut hash = Sha256::new();
+        for part in parts {
+            hash.update(part.len().to_le_bytes());
+            hash.update(part);
+        }
+        Some(Self(hash.finalize().into()))
+    }
+}
+
+/// For each request, the revision of the object that its merge left as it was.
+pub(crate) struct UnchangedApplies(Mutex<Lru<RequestHash, Revision>>);
+
+impl Default for UnchangedApplies {
+    fn default() -> Self {
+        Self(Mutex::new(Lru::new(APPLIES_LIMIT)))
+    }
+}
+
+impl UnchangedApplies {
+    pub(super) fn get(&self, request: RequestHash) -> Option<Revision> {
+        self.0.lock().get(request).copied()
+    }
+
+    pub(super) fn insert(&self, request: RequestHash, object: &Value) {
+        if let Some(revision) = revision(object) {
+            self.0.lock().insert(request, revision, 1);
+        }
+    }
+}
+
+pub(super) fn revision(object: &Value) -> Option<Revision> {
+    object.resource_version().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::Verb;
+    use api_machinery::ObjectMutExt;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::cluster::{APPLY, Cluster, JSON, MERGE, Outcome};
+
+    const MAP: &str = "/api/v1/namespaces/default/configmaps/m";
+
+    /// Without what depends on the clock or on the server.
+    fn comparable(outcome: Outcome) -> Result<(Value, Vec<Value>), u16> {
+        let object = outcome.map_err(|(code, _)| code)?;
+        let mut managers = object.list(&["metadata", "managedFields"]).to_vec();
+        for manager in &mut managers {
+            manager.remove_field(&["time"]);
+        }
+        managers.sort_by_key(|entry| format!("{} {}", entry["manager"], entry["operation"]));
+        Ok((object["data"].clone(), managers))
+    }
+
+    #[tokio::test]
+    async fn remembered_applies_end_like_merged_ones() {
+        let (remembering, plain) = (Cluster::start().await, Cluster::start().await);
+        let mut random = StdRng::seed_from_u64(1);
+        let choices = [
+            json!({"a": "1"}),
+            json!({"a": "2"}),
+            json!({"a": "1", "b": "1"}),
+        ];
+        for step in 0..200 {
+            let data = &choices[random.random_range(0..choices.len())];
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
+            let path = format!("{MAP}?fieldManager=m{}", random.random_range(0..2));
+            let (verb, path, media, body) = match random.random_range(0..10) {
+                0 => (Verb::Delete, MAP.to_owned(), JSON, Value::Null),
+                1 => (Verb::Patch, path, MERGE, map),
+                2..6 => (Verb::Patch, format!("{path}&force=true"), APPLY, map),
+                _ => (Verb::Patch, path, APPLY, map),
+            };
+            for _ in 0..random.random_range(1..5) {
+                *plain.server.core().unchanged_applies.0.lock() = Lru::new(APPLIES_LIMIT);
+                assert_eq!(
+                    comparable(remembering.ask(verb, &path, media, &body).await),
+                    comparable(plain.ask(verb, &path, media, &body).await),
+                    "step {step}: {path} {body}"
+                );
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn admission_still_rejects_a_remembered_apply() {
+        const ROLE: &str =
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r?fieldManager=m";
+        let cluster = Cluster::start().await;
+        let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "r", "labels": {"a": "b"}}});
+        for _ in 0..3 {
+            cluster
+                .ask(Verb::Patch, ROLE, APPLY, &role)
+                .await
+                .expect("applied");
+        }
+        let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": ["roles"]});
+        let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
+        let binding = json!({"policyName": "deny", "validationActions": ["Deny"]});
+        for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
+            let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
+            cluster
+                .post(&path, &json!({"metadata": {"name": "deny"}, "spec": spec}))
+                .await;
+        }
+        let outcome = cluster.ask(Verb::Patch, ROLE, APPLY, &role).await;
+        assert_eq!(outcome.expect_err("denied").0, 422);
+    }
+}
