@@ -341,6 +341,7 @@ async fn start_api(
         },
     )?;
     let is_master = config.test.is_none();
+    let is_api_only = config.is_api_only();
     let isolation = config.isolation.clone();
     let api_config = Config {
         listen: is_master.then_some(config.listen),
@@ -359,13 +360,16 @@ async fn start_api(
         documents: security.openid_documents().into(),
         extensions,
         health: config.health.clone(),
-        security: Box::new(|inside| {
+        security: Box::new(move |inside| {
             inside.dialer.isolate(isolation);
+            if is_api_only {
+                inside.dialer.allow_loopback_services();
+            }
             security.build(inside)
         }),
     };
     let api = ApiServer::start(api_config, store).await?;
-    if !is_master && !config.is_api_only() {
+    if !is_master && !is_api_only {
         api.use_only_tunnels();
     }
     for &(whose, port) in &config.component_ports {

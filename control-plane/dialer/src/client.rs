@@ -25,7 +25,6 @@ use tokio_rustls::client::TlsStream;
 use super::error::DialFailure;
 use super::proxy::{self, ProxyError, ProxySettings};
 use super::{DialError, Dialer, Stream, dial, trust};
-use crate::AllowedAddress;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,7 +133,7 @@ impl Connector {
                 // Whoever may write Services does not choose what listens on this machine alone.
                 Some(host) => {
                     self.dialer.admit_host(&host)?;
-                    by_name(&host, *port, AllowedAddress::is_for_proxy).await?
+                    by_name(&host, *port, self.dialer.external_name_filter()).await?
                 }
                 None => {
                     let target = self.dialer.service(namespace, name, *port);

@@ -18,7 +18,7 @@ mod tunnel;
 mod tunnels;
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -78,6 +78,7 @@ pub struct Dialer {
     reader: Arc<dyn ObjectReader>,
     tunnels: Tunnels,
     only_tunnels: AtomicBool,
+    allows_loopback_services: AtomicBool,
     isolation: OnceLock<Isolation>,
     /// Whether a node's agent has connected this machine with the network of pods.
     in_pod_network: AtomicBool,
@@ -89,6 +90,7 @@ impl Dialer {
             reader,
             tunnels: Tunnels::default(),
             only_tunnels: AtomicBool::new(false),
+            allows_loopback_services: AtomicBool::new(false),
             isolation: OnceLock::new(),
             in_pod_network: AtomicBool::new(false),
         }
@@ -102,6 +104,19 @@ impl Dialer {
     /// From now on nodes and their pods are never dialed directly.
     pub fn use_only_tunnels(&self) {
         self.only_tunnels.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on an ExternalName Service may lead to loopback. That is how a suite under envtest registers its aggregated API server.
+    pub fn allow_loopback_services(&self) {
+        self.allows_loopback_services.store(true, Ordering::Relaxed);
+    }
+
+    /// The addresses to which an ExternalName Service may lead.
+    fn external_name_filter(&self) -> fn(IpAddr) -> bool {
+        if self.allows_loopback_services.load(Ordering::Relaxed) {
+            return |address| address.is_loopback() || AllowedAddress::is_for_proxy(address);
+        }
+        AllowedAddress::is_for_proxy
     }
 
     /// Adds a tunnel that is never removed, for tests.

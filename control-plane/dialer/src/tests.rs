@@ -173,7 +173,7 @@ fn services_lead_to_what_is_ready() {
 }
 
 #[tokio::test]
-async fn a_service_that_stands_for_a_name_leads_to_no_server_of_this_machine() {
+async fn an_external_name_leads_to_loopback_only_if_that_is_allowed() {
     let objects = Objects::default();
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": spec});
@@ -184,9 +184,15 @@ async fn a_service_that_stands_for_a_name_leads_to_no_server_of_this_machine() {
         port: server("local").await.port(),
     };
     let tls = client_tls(Trust::SkipVerify, None).expect("TLS");
-    let connector = Connector::new(Arc::new(Dialer::new(Arc::new(objects))), location, tls);
+    let dialer = Arc::new(Dialer::new(Arc::new(objects)));
+    let connector = Connector::new(dialer.clone(), location, tls);
     let refused = connector.open().await.err().expect("refused");
     assert_eq!(refused.to_string(), "no such host");
+
+    // The server is reached, and the TLS handshake with it fails.
+    dialer.allow_loopback_services();
+    let failed = connector.open().await.err().expect("it speaks no TLS");
+    assert_ne!(failed.to_string(), "no such host");
 }
 
 #[tokio::test]
