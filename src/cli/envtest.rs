@@ -16,17 +16,21 @@ use super::{Command, LogArgs, boolean};
 
 /// kube-apiserver's flags that are accepted with a warning, and why they have no effect. A name that ends in `-` is a prefix.
 #[rustfmt::skip]
-const WITHOUT_EFFECT: [(&str, &str); 7] = [
+const WITHOUT_EFFECT: [(&str, &str); 8] = [
     ("feature-gates", "Xebec behaves as Kubernetes 1.36 with its default feature gates"),
     ("runtime-config", "Xebec serves the API versions that Kubernetes 1.36 serves by default"),
-    ("v vmodule logtostderr alsologtostderr logging-format log-flush-frequency", "use --log-level or XEBEC_LOG"),
-    ("etcd-cafile etcd-certfile etcd-keyfile etcd-prefix etcd-compaction-interval storage- watch-cache watch-cache-sizes \
+    ("v vmodule logtostderr alsologtostderr logging-format log-flush-frequency log-json- log-text-", "use --log-level or XEBEC_LOG"),
+    ("etcd-cafile etcd-certfile etcd-keyfile etcd-prefix etcd-compaction-interval etcd-count- etcd-db- etcd-healthcheck-timeout \
+      etcd-readycheck-timeout etcd-servers-overrides lease-reuse-duration-seconds storage- watch-cache watch-cache-sizes \
       default-watch-cache-size encryption-provider- event-ttl", "objects are kept in memory"),
     ("requestheader- proxy-client-", "aggregated API servers find the front proxy's CA in the ConfigMap extension-apiserver-authentication"),
     ("kubelet-", "there are no kubelets"),
+    ("audit-log-format audit-log-mode audit-log-version audit-log-batch- audit-log-truncate- audit-webhook-mode audit-webhook-version \
+      audit-webhook-batch-throttle- audit-webhook-truncate-", "audit events are written in the background, as JSON of audit.k8s.io/v1"),
     ("profiling contention-profiling goaway-chance shutdown- request-timeout min-request-timeout endpoint-reconciler-type \
       enable-aggregator-routing enable-bootstrap-token-auth enable-garbage-collector external-hostname delete-collection-workers \
-      http2-max-streams-per-connection audit-log-format audit-log-mode", "Xebec has no such setting"),
+      http2-max-streams-per-connection max-connection-bytes-per-sec permit-address-sharing permit-port-sharing livez-grace-period \
+      enable-logs-handler allow-metric- disabled-metrics show-hidden-metrics-for-version tls-min-version tls-cipher-suites", "Xebec has no such setting"),
 ];
 
 #[derive(Args, Debug, Clone)]
