@@ -40,7 +40,8 @@ pub fn controllers(program: &Path) -> &'static str {
     }
 }
 
-/// Each program and choice has its own, so that suites can run side by side.
+/// Each program and choice has its own, so that suites can run side by side. So has each version, because `go test` reuses its
+/// results while the variable keeps its value.
 fn default_folder(program: &Path, collects_garbage: bool) -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
@@ -48,7 +49,12 @@ fn default_folder(program: &Path, collects_garbage: bool) -> Result<PathBuf> {
             .map(PathBuf::from)
     };
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((program, collects_garbage));
+    let identity = (
+        program,
+        masters::version::own().to_string(),
+        collects_garbage,
+    );
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(identity);
     Ok(cache
         .context("HOME is not set: name a folder with --dir")?
         .join(format!("xebec/envtest/{hash:016x}")))
