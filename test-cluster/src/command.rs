@@ -20,31 +20,44 @@ const FORWARDED: [Signal; 4] = [
     Signal::SIGQUIT,
 ];
 /// Clients prefer the cluster that variables with these prefixes name to that of `KUBECONFIG`. In CI, that is often a real one.
-const OF_OTHER_CLUSTERS: [&str; 6] = [
+const OF_OTHER_CLUSTERS: [&str; 7] = [
     "KUBERNETES_SERVICE_",
     "KUBERNETES_MASTER",
     "HELM_KUBE",
     "K8S_AUTH_",
     "KUBE_CONFIG_PATH",
+    "KUBE_HOST",
     "XEBEC_TOKEN",
 ];
 
 /// The signals that would end this process before it has removed the cluster.
-pub struct Signals(Vec<unix::Signal>);
+pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     pub fn install() -> io::Result<Self> {
-        let all = FORWARDED
-            .iter()
-            .map(|signal| unix::signal(SignalKind::from_raw(*signal as i32)));
-        all.collect::<io::Result<_>>().map(Self)
+        let mut all = Vec::new();
+        for signal in FORWARDED {
+            // A handler would undo `nohup`, for the command too.
+            if signal != Signal::SIGHUP || !is_ignored(signal) {
+                all.push((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
+            }
+        }
+        Ok(Self(all))
     }
 
     pub async fn next(&mut self) -> Signal {
-        FORWARDED[select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv())))
-            .await
-            .1]
+        let receipts = self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()));
+        let index = select_all(receipts).await.1;
+        self.0[index].0
     }
+}
+
+fn is_ignored(signal: Signal) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok())
+        .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
 }
 
 /// The exit status that a shell shows for a process that a signal has ended.

@@ -24,6 +24,14 @@ const WORKLOADS: &str = "---
 ";
 
 #[test]
+fn under_nohup_a_hangup_ends_nothing() -> Result<()> {
+    let home = Home::new()?;
+    let mut command = home.command("/usr/bin/nohup", "./xebec run -- sh -c");
+    run(command.arg("kill -HUP $PPID $$"), "")?.ok()?;
+    home.is_clean()
+}
+
+#[test]
 fn the_status_is_the_commands_and_nothing_is_left() -> Result<()> {
     let home = Home::new()?;
     for (line, status) in [
