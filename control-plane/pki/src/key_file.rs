@@ -1,11 +1,15 @@
-//! The keys in a PEM file, as kube-apiserver finds them for service-account tokens.
+//! The keys in a PEM file, as kube-apiserver finds them for service-account tokens, and the form of a key that clients read.
 //!
 //! Upstream: `staging/src/k8s.io/client-go/util/keyutil/key.go`.
 
+use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use x509_parser::pem::Pem;
+
+/// So many bytes make the 64 characters of a line of PEM.
+const BYTES_PER_LINE: usize = 48;
 
 /// Each key of the file, in a PEM form that [`TokenKeys`](crate::TokenKeys) reads. The public keys of certificates come last.
 /// Other blocks are skipped.
@@ -27,17 +31,24 @@ fn sec1_as_pkcs8(key: &Pem) -> Option<String> {
     Some(encode("PRIVATE KEY", pair.to_pkcs8v1().ok()?.as_ref()))
 }
 
+/// A P-256 key as k3s and kubeadm write it; none for another key. The Java client fabric8 reads any PKCS #8 key as an RSA key.
+pub(crate) fn pkcs8_as_sec1(text: &str) -> Option<String> {
+    let key = Pem::iter_from_buffer(text.as_bytes()).next()?.ok()?;
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
+    let der = pair.private_key().as_der().ok()?;
+    Some(encode("EC PRIVATE KEY", der.as_ref()))
+}
+
 fn encode(label: &str, der: &[u8]) -> String {
+    let lines = Vec::from_iter(der.chunks(BYTES_PER_LINE).map(|line| STANDARD.encode(line)));
     format!(
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        STANDARD.encode(der)
+        lines.join("\n")
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use aws_lc_rs::encoding::AsDer;
-
     use super::*;
     use crate::TokenKeys;
 
@@ -45,12 +56,7 @@ mod tests {
     fn each_form_of_a_key_verifies_its_tokens() {
         let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let key = made.signing_key;
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.serialized_der())
-            .expect("a key");
-        let sec1 = encode(
-            "EC PRIVATE KEY",
-            pair.private_key().as_der().expect("SEC1").as_ref(),
-        );
+        let sec1 = pkcs8_as_sec1(&key.serialize_pem()).expect("a P-256 key");
         let read = |text: &str| TokenKeys::from_pems(&keys_in_pem(text)).expect(text);
         let signer = read(&[made.cert.pem(), encode("EC PARAMETERS", b"x"), sec1].concat());
         let token = signer.sign(&serde_json::json!({})).expect("a token");

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::KeyPairPem;
+use crate::key_file::pkcs8_as_sec1;
 
 /// A kubeconfig for `user` with a client certificate. `name` is that of the cluster and of the context.
 pub fn kubeconfig(
@@ -18,7 +19,7 @@ pub fn kubeconfig(
     let (ca, certificate, key) = (
         STANDARD.encode(ca_pem),
         STANDARD.encode(&pair.certificate),
-        STANDARD.encode(&pair.key),
+        STANDARD.encode(pkcs8_as_sec1(&pair.key).unwrap_or_else(|| pair.key.clone())),
     );
     format!(
         "apiVersion: v1
@@ -77,6 +78,17 @@ pub fn with_ca(kubeconfig: &str, ca_pem: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_label_of_the_key_names_its_algorithm() {
+        let pair = KeyPairPem {
+            certificate: String::new(),
+            key: rcgen::KeyPair::generate().expect("a key").serialize_pem(),
+        };
+        let text = kubeconfig("a", "https://a:1", "CA", "admin", &pair);
+        let label = STANDARD.encode("-----BEGIN EC PRIVATE KEY-----");
+        assert!(text.contains(&format!("client-key-data: {label}")));
+    }
 
     #[test]
     fn only_the_ca_is_replaced() {
