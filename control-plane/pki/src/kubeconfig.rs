@@ -1,4 +1,4 @@
-//! The text of a kubeconfig with one cluster, one user and one context, everything embedded.
+//! The text of a kubeconfig with one cluster and one user, everything embedded.
 //!
 //! Upstream: `cmd/kubeadm/app/phases/kubeconfig`.
 
@@ -43,6 +43,14 @@ current-context: {name}
 preferences: {{}}
 "
     )
+}
+
+/// Adds the context `default` after the kubeconfig's own. Tools for k3s, such as testcontainers for Java, select it by name.
+pub(crate) fn with_default_context(kubeconfig: &str, cluster: &str, user: &str) -> String {
+    let added = format!(
+        "\n- name: default\n  context:\n    cluster: {cluster}\n    user: {user}\ncurrent-context:"
+    );
+    kubeconfig.replace("\ncurrent-context:", &added)
 }
 
 /// The kubeconfig of `kube-public/cluster-info`: where the cluster is and how to trust it, without a user.

@@ -454,13 +454,13 @@ impl Pki {
         url: &str,
         admin: &KeyPairPem,
     ) -> Result<(), PkiError> {
-        file.write(&kubeconfig(
-            "xebec",
-            file.server.as_deref().unwrap_or(url),
-            &self.ca_pem(),
-            "kubernetes-admin",
-            admin,
-        ))
+        let (cluster, user) = ("xebec", "kubernetes-admin");
+        let url = file.server.as_deref().unwrap_or(url);
+        let mut text = kubeconfig(cluster, url, &self.ca_pem(), user, admin);
+        if file.path.ends_with("k3s.yaml") {
+            text = kubeconfig::with_default_context(&text, cluster, user);
+        }
+        file.write(&text)
     }
 
     fn issue(&self, authority: &Authority, profile: &Profile) -> Result<KeyPairPem, PkiError> {

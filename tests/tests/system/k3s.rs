@@ -107,6 +107,7 @@ fn two_servers_start_by_flags_and_variables() -> Result<()> {
         ],
     )?;
     first.has_mode("kube/k3s.yaml", 0o644)?;
+    first.has("kube/k3s.yaml", &["- name: default\n"])?;
     contains(
         &first
             .kubectl
