@@ -353,9 +353,10 @@ impl<'a> Charts<'a> {
         message: &str,
     ) -> Result<bool, Status> {
         let truth = |is_true| if is_true { "True" } else { "False" };
+        let generation = chart.generation();
         let mut status = json!({"conditions": [
-            {"type": "Ready", "status": truth(reason == "Deployed"), "reason": reason},
-            {"type": "Failed", "status": truth(reason == "Failed"), "message": message},
+            {"type": "Ready", "status": truth(reason == "Deployed"), "reason": reason, "observedGeneration": generation},
+            {"type": "Failed", "status": truth(reason == "Failed"), "message": message, "observedGeneration": generation},
         ]});
         if chart["status"]["conditions"] == status["conditions"] {
             return Ok(false);
@@ -376,7 +377,10 @@ impl<'a> Charts<'a> {
         patch: Value,
     ) -> Result<(), Status> {
         let path = path("helmcharts", chart.namespace(), chart.name()) + subresource;
+        let generation = chart.generation();
         *chart = write(&self.client, Verb::Patch, path, patch).await?;
+        // The status must not claim an edit that was made while Helm ran.
+        chart["metadata"]["generation"] = generation.into();
         Ok(())
     }
 

@@ -12,19 +12,33 @@ const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CONDITIONS: &str =
     "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
 
-/// Creates those that are missing. One that came from k3s stays as it is, unless it is too old to hold conditions.
+/// Creates those that are missing. One that came from k3s only gains `observedGeneration`, unless it is too old to hold conditions.
 pub async fn ensure(client: &Client) -> Result<(), Status> {
     let api = Api::new(client.clone());
     for (plural, wanted) in PLURALS.into_iter().zip([chart(), config()]) {
         let path = format!("{PATH}/{plural}.{GROUP}");
-        let live = api.get_json(&path).await?;
+        let mut live = api.get_json(&path).await?;
         if live.is_null() {
             write(client, Verb::Post, PATH.into(), wanted).await?;
         } else if wanted.pointer(CONDITIONS).is_some() && live.pointer(CONDITIONS).is_none() {
             write(client, Verb::Patch, path, wanted).await?;
+        } else if add_observed_generation(&mut live) {
+            let patch = json!({"spec": {"versions": live["spec"]["versions"]}});
+            write(client, Verb::Patch, path, patch).await?;
         }
     }
     Ok(())
+}
+
+/// Returns whether the field was missing. Without it, `kubectl wait` accepts the conditions from before an edit.
+fn add_observed_generation(crd: &mut Value) -> bool {
+    crd.pointer_mut(&format!("{CONDITIONS}/items/properties"))
+        .and_then(Value::as_object_mut)
+        .is_some_and(|fields| {
+            fields
+                .insert("observedGeneration".into(), typed("integer"))
+                .is_none()
+        })
 }
 
 /// Each row has the names of several fields, and their schema.
@@ -79,7 +93,10 @@ fn chart() -> Value {
         ("backOffLimit", typed("integer")),
         ("driver", one_of(&["secret", "configmap"])),
     ]);
-    let condition = object(&[("type status reason message", typed("string"))]);
+    let condition = object(&[
+        ("type status reason message", typed("string")),
+        ("observedGeneration", typed("integer")),
+    ]);
     let status = object(&[
         ("jobName", typed("string")),
         ("conditions", array(condition)),
@@ -125,4 +142,19 @@ fn definition(kind: &str, short_name: &str, schema: Value) -> Value {
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_conditions_that_lack_the_generation_are_changed() {
+        let mut imported = chart();
+        *imported.pointer_mut(CONDITIONS).unwrap() = array(object(&[("type", typed("string"))]));
+        assert!(add_observed_generation(&mut imported));
+        for mut crd in [imported, chart(), config()] {
+            assert!(!add_observed_generation(&mut crd));
+        }
+    }
 }

@@ -215,6 +215,16 @@ fn a_release_of_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Resu
 
     setup.apply(&chart("mine", json!({"a": "new"})))?;
     setup.shows("mine", "2:new::")?;
+    setup.apply(&chart("mine", json!({"a": "newer"})))?;
+    eventually("the edit is applied", WAIT_TIMEOUT, || {
+        setup
+            .kubectl
+            .run("wait -n kube-system helmchart/mine --for condition=Ready --timeout 10s")
+    })?;
+    contains(
+        &setup.kubectl.run("get configmap mine -o yaml")?,
+        "3:newer::",
+    )?;
     setup
         .kubectl
         .run("delete helmcharts -n kube-system --all --wait=false")?;
