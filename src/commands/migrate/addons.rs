@@ -14,7 +14,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::PLAN_ONLY;
-use super::plan::section;
+use super::plan::{read, section};
 use crate::cli::ClusterArgs;
 use crate::cli::migrate::{MigrateArgs, OldAddon};
 use actions::Api;
@@ -95,7 +95,7 @@ fn runs_xebec(node: &Value) -> bool {
         && node.list(&["status", "conditions"]).iter().any(is_ready)
 }
 
-/// A file of an interrupted run stays, because it has the objects from before the first change.
+/// The objects that an earlier run has saved stay, because they are from before the first change.
 fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
     for object in &mut objects {
         object.remove_field(&["status"]);
@@ -109,9 +109,38 @@ fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
             object.remove_field(&["metadata", field]);
         }
     }
-    if !file.exists() {
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
-        atomic_file::write_private(&std::path::absolute(file)?, format!("{list:#}\n"))?;
+    if file.exists() {
+        let earlier: Value =
+            serde_json::from_str(&read(file)?).with_context(|| format!("in {}", file.display()))?;
+        let earlier = earlier.list(&["items"]);
+        objects.retain(|object| earlier.iter().all(|saved| id(saved) != id(object)));
+        objects.extend_from_slice(earlier);
     }
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    atomic_file::write_private(&std::path::absolute(file)?, format!("{list:#}\n"))?;
     Ok(())
+}
+
+fn id(object: &Value) -> [&str; 3] {
+    [object.kind(), object.namespace(), object.name()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_run_saves_further_objects_and_replaces_none() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("retired.json");
+        let object =
+            |kind: &str, run: u8| json!({"kind": kind, "metadata": {"name": "a"}, "spec": run});
+        save(&file, vec![object("Service", 1)]).unwrap();
+        save(&file, vec![object("Service", 2), object("Deployment", 2)]).unwrap();
+        let saved: Value = serde_json::from_str(&read(&file).unwrap()).unwrap();
+        assert_eq!(
+            saved["items"],
+            json!([object("Deployment", 2), object("Service", 1)])
+        );
+    }
 }
