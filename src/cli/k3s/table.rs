@@ -93,7 +93,7 @@ pub const FLAGS: &[Row] = &[
     ("with-node-id", Refused("give each machine a --node-name of its own")),
     ("node-internal-dns node-external-dns", Refused("nodes are reached by address; use --node-ip and --node-external-ip")),
     ("protect-kernel-defaults", Needless("the agent sets the sysctls to the values that the kubelet expects")),
-    ("prefer-bundled-bin", Needless("no programs are bundled; `xebec check` names those that are missing")),
+    ("prefer-bundled-bin", Needless("only the node archive brings programs; `xebec check` names those that are missing")),
     ("pause-image", Needless("the pause image is built in; a drop-in file of containerd can name another")),
     ("system-default-registry K3S_SYSTEM_DEFAULT_REGISTRY airgap-extra-registry", Needless("only --ingress-controller pulls an image; name a mirror in --private-registry")),
     ("docker image-service-endpoint", Refused("remove it to use containerd, or name one CRI socket with --container-runtime-endpoint")),

@@ -135,13 +135,18 @@ fn add_implied(plan: &mut Plan, settings: &Settings) {
         plan.set("allowed-unsafe-sysctls", K3S_SYSCTLS);
         plan.set("node-label", "xebec.io/load-balancer-all-addresses=true");
     }
-    for (flag, entry) in [
+    let providers = [
         ("image-credential-provider-config", "config.yaml"),
         ("image-credential-provider-bin-dir", "bin"),
-    ] {
-        let path = format!("{CREDENTIAL_PROVIDERS}/{entry}");
-        if Path::new(&path).exists() {
-            plan.set(flag, &path);
+    ]
+    .map(|(flag, entry)| (flag, format!("{CREDENTIAL_PROVIDERS}/{entry}")));
+    // k3s uses neither path unless both exist.
+    if providers
+        .iter()
+        .all(|(flag, default)| Path::new(settings.last(flag).unwrap_or(default)).exists())
+    {
+        for (flag, default) in &providers {
+            plan.set(flag, default);
         }
     }
 }
