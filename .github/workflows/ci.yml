@@ -74,7 +74,6 @@ jobs:
           - upgrade
           - import
           - migrate
-          - migrate
           - clients
           - tenants
           - soak
