@@ -167,7 +167,7 @@ impl ControlPlane {
                 .api_vip
                 .unwrap_or(config.advertise_address),
         );
-        let admin = Client::new(api.backend(), superuser());
+        let admin = Client::new(api.backend(), User::api_server());
         first_objects(&admin, &api, &pki, &url, &config).await?;
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config()?);
@@ -231,7 +231,7 @@ impl ControlPlane {
 
     /// A client in the process that has all permissions.
     pub fn admin(&self) -> Client {
-        Client::new(self.api.backend(), superuser())
+        Client::new(self.api.backend(), User::api_server())
     }
 
     /// What keeps the addresses at which Prometheus finds the masters.
@@ -460,14 +460,5 @@ fn sign_account_token(keys: TokenKeys) -> SignAccountToken {
         }
         .sign(&keys);
         Ok(token?)
-    })
-}
-
-/// Who makes the cluster's first objects.
-pub(crate) fn superuser() -> Arc<User> {
-    let groups = vec!["system:masters".into(), "system:authenticated".into()];
-    Arc::new(User {
-        name: "system:apiserver".into(),
-        groups,
     })
 }

@@ -22,7 +22,6 @@ use health::{ClockSteps, Health};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::control_plane::superuser;
 use crate::endpoints::LivingMasters;
 use crate::leader_threads::STALL_FIX;
 use crate::{component_leases, endpoints};
@@ -89,7 +88,7 @@ impl Leader {
         tracing::info!("leading: starting scheduler and controllers");
         let backend = &self.backend;
         let informers = Informers::new(backend.clone());
-        let itself = Client::new(backend.clone(), superuser()).fenced(fence.clone());
+        let itself = Client::new(backend.clone(), User::api_server()).fenced(fence.clone());
         let manager = User::component("system:kube-controller-manager");
         let manager = Client::new(backend.clone(), manager).fenced(fence.clone());
         let chosen = &options.controllers;

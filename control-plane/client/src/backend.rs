@@ -18,6 +18,14 @@ pub struct User {
 }
 
 impl User {
+    /// The API server as its own client. It has all permissions.
+    pub fn api_server() -> Arc<Self> {
+        Arc::new(Self {
+            name: "system:apiserver".into(),
+            groups: vec!["system:masters".into(), "system:authenticated".into()],
+        })
+    }
+
     /// A controller's own identity, `system:serviceaccount:kube-system:NAME`.
     pub fn controller(name: &str) -> Arc<Self> {
         Arc::new(Self {

@@ -14,14 +14,6 @@ use serde_json::{Value, json};
 
 use crate::handlers::{Core, allocation};
 
-/// The API server itself, as its own client.
-pub(crate) fn itself() -> Arc<User> {
-    Arc::new(User {
-        name: "system:apiserver".into(),
-        groups: vec!["system:masters".into(), "system:authenticated".into()],
-    })
-}
-
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
 /// Makes what is missing.
@@ -166,7 +158,7 @@ async fn write(
 ) -> Result<(), Status> {
     let body = Bytes::from(object.to_string());
     let call = Call {
-        user: itself(),
+        user: User::api_server(),
         verb,
         path,
         content_type: "application/json",

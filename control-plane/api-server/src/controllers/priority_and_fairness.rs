@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Client, ObjectReader, Verb};
+use api_client::{Backend, Client, ObjectReader, User, Verb};
 use api_machinery::{ObjectExt, Status, format_time};
 use flow_control::BORROWING_PERIOD;
 use flow_control::bootstrap::{self, Change};
@@ -14,7 +14,6 @@ use futures::{Stream, StreamExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::bootstrap::itself;
 use crate::handlers::Core;
 use crate::registry::conditions;
 
@@ -42,7 +41,7 @@ pub(crate) struct Controller {
 
 impl Controller {
     pub fn new(core: Arc<Core>, backend: Arc<dyn Backend>, reader: Arc<dyn ObjectReader>) -> Self {
-        let client = Client::new(backend, itself());
+        let client = Client::new(backend, User::api_server());
         Self {
             core,
             client,

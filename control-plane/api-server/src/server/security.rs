@@ -10,7 +10,7 @@ use std::sync::Arc;
 use admission::{
     AdmissionContext, AdmissionOptions, DefaultTolerations, WebhookServers, admission_plugins,
 };
-use api_client::Client;
+use api_client::{Client, User};
 use auth::{
     Authentication, AuthenticationOptions, Authorization, AuthorizationConfiguration,
     ServiceAccountOptions, ServiceAccountTokens, TokenConfig,
@@ -19,7 +19,6 @@ use config_files::Reloadable;
 use health::Health;
 use pki::{ClientTrust, Pki, PkiError, TokenKeys};
 
-use crate::controllers::bootstrap::itself;
 use crate::handlers::Document;
 use crate::handlers::extension::VirtualResource;
 use crate::handlers::reviews::review_resources;
@@ -111,7 +110,7 @@ impl SecurityParts {
         let default_tolerations = self.config.default_tolerations;
         let reader = inside.reader;
         let tokens = ServiceAccountTokens::new(self.token_config(), self.keys, reader.clone());
-        tokens.track_legacy_tokens(Client::new(inside.backend, itself()));
+        tokens.track_legacy_tokens(Client::new(inside.backend, User::api_server()));
         let options = self.config.options;
         let authorization =
             Authorization::new(reader.clone()).with_configuration(options.authorization);

@@ -43,13 +43,9 @@ pub(super) struct Objects<'a> {
 
 impl<'a> Objects<'a> {
     pub fn new(host: &'a dyn Host) -> Self {
-        let user = User {
-            name: "system:apiserver".into(),
-            groups: vec!["system:masters".into()],
-        };
         Self {
             host,
-            client: Client::new(host.backend(), Arc::new(user)),
+            client: Client::new(host.backend(), User::api_server()),
             addresses: OnceLock::new(),
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::DeleteOptions;
-use api_client::Backend;
+use api_client::{Backend, User};
 use api_machinery::{ObjectExt, ObjectMutExt, Status, Timestamp, format_time};
 use auth::{RequestInfo, UserInfo};
 use futures::StreamExt;
@@ -20,7 +20,6 @@ use serde_json::{Value, json};
 use structural::CLEANUP_FINALIZER;
 
 use super::status::change;
-use crate::controllers::bootstrap::itself;
 use crate::endpoints::Context;
 use crate::endpoints::negotiation::Accepted;
 use crate::endpoints::options::Query;
@@ -220,7 +219,7 @@ async fn remove_all(core: &Core, resource: &Resource) -> Result<(), Status> {
 
 /// The server's own request for the removal of an object: not one that admission could refuse.
 fn context(resource: &Resource, object: &CachedObject) -> Context {
-    let user = itself();
+    let user = User::api_server();
     let info = RequestInfo {
         verb: "delete",
         is_resource: true,

@@ -5,13 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Call, Verb};
+use api_client::{Backend, Call, User, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::PATH;
-use crate::controllers::bootstrap::itself;
 use crate::handlers::Core;
 use crate::storage::store::Revision;
 
@@ -66,7 +65,7 @@ pub(super) async fn change(
     let test = json!({"op": "test", "path": "/metadata/resourceVersion", "value": version});
     let patch: Vec<&Value> = std::iter::once(&test).chain(operations).collect();
     let call = Call {
-        user: itself(),
+        user: User::api_server(),
         verb: Verb::Patch,
         path: format!("{PATH}/{name}/status?fieldManager=kube-apiserver"),
         content_type: "application/json-patch+json",

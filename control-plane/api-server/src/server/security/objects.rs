@@ -224,7 +224,7 @@ mod tests {
         let objects = Arc::new(Objects::default());
         let reader: Arc<dyn ObjectReader> = objects.clone();
         let calls = Arc::new(Calls::default());
-        let client = Client::new(calls.clone(), crate::controllers::bootstrap::itself());
+        let client = Client::new(calls.clone(), api_client::User::api_server());
         ensure_security_objects(&client, &reader, &pki, "https://x")
             .await
             .expect("made");

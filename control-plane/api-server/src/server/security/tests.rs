@@ -13,7 +13,6 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::bootstrap::itself;
 use crate::handlers::Settings;
 use crate::server::ApiServer;
 use crate::server::config::Config;
@@ -58,7 +57,7 @@ impl Cluster {
         let server = ApiServer::start(config, Arc::new(MemoryStore::default()))
             .await
             .expect("started");
-        let client = Client::new(server.backend(), itself());
+        let client = Client::new(server.backend(), User::api_server());
         ensure_security_objects(&client, &server.reader(), &pki, "https://127.0.0.1:6443")
             .await
             .expect("objects");
