@@ -4,11 +4,10 @@
 //! or stays Pending. Nothing is written here.
 
 use std::fmt::{self, Display, Formatter};
-use std::time::Duration;
 
-use api_machinery::Status;
+use api_machinery::{SignedDuration, Status, Timestamp};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Client;
@@ -24,8 +23,28 @@ const BINDING: [&str; 5] = [
 ];
 
 /// A local PersistentVolume stays for about a second after its deletion, until its Node says whether the data is kept.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const MAX_POLLS: usize = 25;
+/// After this time its node is taken to be down.
+const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(5);
+
+/// What a claim's PersistentVolume said when the claim was deleted. The claim does not tell, and the volume may be deleted too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FormerVolume {
+    /// The node of a local volume.
+    node: Option<String>,
+    is_retained: bool,
+}
+
+impl FormerVolume {
+    /// None unless `volume` is bound to the claim with that UID.
+    pub fn of(volume: &Value, claim_uid: &str) -> Option<Self> {
+        let volume = PersistentVolume::deserialize(volume).ok()?;
+        (storage::claim_ref(&volume)?.uid.as_deref() == Some(claim_uid)).then(|| Self {
+            node: local::node_of(&volume).map(str::to_owned),
+            is_retained: storage::reclaim_policy(&volume) == "Retain",
+        })
+    }
+}
 
 /// Where the data of a deleted claim is. `Display` gives the sentence for a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +53,8 @@ pub enum ClaimData {
     Unbound,
     /// Its PersistentVolume still exists, and binds again.
     Retained { volume: String },
+    /// Its local volume is being deleted, and the node is about to report whether it keeps the data.
+    Deleting,
     /// A node keeps the deleted local volume. `until` is in RFC 3339.
     Kept { node: String, until: String },
     /// The data may exist, but its PersistentVolume was deleted or given to another claim.
@@ -49,6 +70,7 @@ impl Display for ClaimData {
             Self::Retained { volume } => {
                 write!(f, "its data is retained in PersistentVolume {volume}")
             }
+            Self::Deleting => f.write_str("its volume is still being deleted"),
             Self::Kept { node, until } => {
                 write!(f, "its data is kept on node {node} until {until}")
             }
@@ -65,7 +87,11 @@ impl Display for ClaimData {
 ///
 /// # Errors
 /// `deleted` is no claim, or `client` cannot list PersistentVolumes and Nodes.
-pub async fn recover_claim(client: &Client, deleted: &Value) -> Result<(ClaimData, Value), Status> {
+pub async fn recover_claim(
+    client: &Client,
+    deleted: &Value,
+    former: &FormerVolume,
+) -> Result<(ClaimData, Value), Status> {
     let claim = PersistentVolumeClaim::deserialize(deleted)
         .map_err(|error| Status::internal_error(format!("invalid deleted claim: {error}")))?;
     let Some(name) = storage::volume_name(&claim) else {
@@ -74,48 +100,46 @@ pub async fn recover_claim(client: &Client, deleted: &Value) -> Result<(ClaimDat
         return Ok((data, claim));
     };
     // In this order: a PersistentVolume is deleted only after its Node has said what it keeps.
-    let volume = settled_volume(client, name).await?;
-    let data = match volume.as_ref().and_then(|found| in_volume(&claim, found)) {
-        Some(data) => data,
-        None => on_nodes(&claim, &possible_nodes(client, &claim).await?),
+    let volume = client.list_one::<PersistentVolume>(None, name).await?;
+    let node = match &volume {
+        Some(volume) => local::node_of(volume),
+        None => former_node(&claim, former),
     };
-    let claim = to_create(deleted, &data, volume.as_ref().and_then(local::node_of));
+    let found = volume
+        .as_ref()
+        .and_then(|found| in_volume(&claim, found, Timestamp::now()));
+    let data = match (found, node) {
+        (Some(data), _) => data,
+        (None, Some(node)) => {
+            let node = client.list_one::<Node>(None, node).await?;
+            without_volume(&claim, former, node.as_ref())
+        }
+        (None, None) => without_volume(&claim, former, None),
+    };
+    let claim = to_create(deleted, &data, node);
     Ok((data, claim))
 }
 
-async fn settled_volume(client: &Client, name: &str) -> Result<Option<PersistentVolume>, Status> {
-    for _ in 0..MAX_POLLS {
-        match client.list_one::<PersistentVolume>(None, name).await? {
-            Some(volume) if storage::is_leaving(&volume) && local::node_of(&volume).is_some() => {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            settled => return Ok(settled),
-        }
-    }
-    client.list_one(None, name).await
-}
-
-/// The nodes that may have a local volume of the claim. Where the claim names one, no other is believed.
-async fn possible_nodes(
-    client: &Client,
-    claim: &PersistentVolumeClaim,
-) -> Result<Vec<Node>, Status> {
+/// The only node whose report counts. Any other could attract the claim's pods by saying that it has the data.
+fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -> Option<&'a str> {
     let annotation = |name| storage::annotation(&claim.metadata, name);
-    match [storage::STORAGE_PROVISIONER, storage::SELECTED_NODE].map(annotation) {
-        [Some(local::DRIVER), Some(node)] => {
-            Ok(Vec::from_iter(client.list_one::<Node>(None, node).await?))
-        }
-        [Some(local::DRIVER) | None, _] => client.list(None).await,
-        [Some(_), _] => Ok(Vec::new()),
-    }
+    let is_local = annotation(storage::STORAGE_PROVISIONER) == Some(local::DRIVER);
+    let selected = annotation(storage::SELECTED_NODE).filter(|_| is_local);
+    former.node.as_deref().or(selected)
 }
 
 /// None if the PersistentVolume is about to disappear.
-fn in_volume(claim: &PersistentVolumeClaim, found: &PersistentVolume) -> Option<ClaimData> {
+fn in_volume(
+    claim: &PersistentVolumeClaim,
+    found: &PersistentVolume,
+    now: Timestamp,
+) -> Option<ClaimData> {
     let volume = found.metadata.name.clone().unwrap_or_default();
     let is_own = storage::is_reserved(found, claim);
     let is_local = local::node_of(found).is_some();
     let has_provisioner = storage::annotation(&found.metadata, storage::PROVISIONED_BY).is_some();
+    let deleted = found.metadata.deletion_timestamp.as_ref();
+    let is_recent = deleted.is_some_and(|at| now.duration_since(at.0).abs() < REPORT_TIMEOUT);
     match storage::reclaim_policy(found) {
         "Recycle" => Some(ClaimData::Gone),
         _ if !is_own && storage::claim_ref(found).is_some() => {
@@ -123,39 +147,45 @@ fn in_volume(claim: &PersistentVolumeClaim, found: &PersistentVolume) -> Option<
         }
         // Another driver may be deleting the data at this moment.
         "Delete" if is_own && has_provisioner && !is_local => Some(ClaimData::Gone),
+        "Delete" if is_local && is_recent => Some(ClaimData::Deleting),
         // The provisioner moves the data back if the node has put it aside meanwhile.
         "Delete" if is_own && has_provisioner => Some(ClaimData::Retained { volume }),
-        _ if found.metadata.deletion_timestamp.is_some() => None,
+        _ if deleted.is_some() => None,
         _ => Some(ClaimData::Retained { volume }),
     }
 }
 
-/// The claim's PersistentVolume does not exist any more.
-fn on_nodes(claim: &PersistentVolumeClaim, nodes: &[Node]) -> ClaimData {
+/// The claim's PersistentVolume does not exist any more. `node` had it, if it was a local one.
+fn without_volume(
+    claim: &PersistentVolumeClaim,
+    former: &FormerVolume,
+    node: Option<&Node>,
+) -> ClaimData {
     let uid = claim.metadata.uid.as_deref().unwrap_or_default();
-    let kept = nodes.iter().find_map(|node| {
-        let until = local::kept_until(node, uid)?.to_owned();
-        let node = node.metadata.name.clone()?;
-        Some(ClaimData::Kept { node, until })
-    });
-    kept.unwrap_or_else(|| {
-        let volume = storage::volume_name(claim).unwrap_or_default().to_owned();
-        let is_orphaned = nodes.iter().any(|node| local::has_used(node, &volume));
-        // A Node that is missing, or has just registered again, may still turn out to have the data.
-        let has_reported =
-            |node: &Node| storage::annotation(&node.metadata, local::CAPACITY).is_some();
-        let is_gone = match storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER) {
-            Some(local::DRIVER) => nodes.iter().any(has_reported) && !is_orphaned,
-            provisioner => provisioner.is_some(),
+    if let Some(node) = node
+        && let Some(until) = local::kept_until(node, uid)
+    {
+        return ClaimData::Kept {
+            node: node.metadata.name.clone().unwrap_or_default(),
+            until: until.to_owned(),
         };
-        match is_gone {
-            true => ClaimData::Gone,
-            false => ClaimData::Unavailable { volume },
-        }
-    })
+    }
+    let volume = storage::volume_name(claim).unwrap_or_default().to_owned();
+    let is_gone = match storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER) {
+        // A Node that is missing, or has just registered again, may still turn out to have the data.
+        Some(local::DRIVER) => node.is_some_and(|node| {
+            storage::annotation(&node.metadata, local::CAPACITY).is_some()
+                && !local::has_used(node, &volume)
+        }),
+        provisioner => provisioner.is_some() && !former.is_retained,
+    };
+    match is_gone {
+        true => ClaimData::Gone,
+        false => ClaimData::Unavailable { volume },
+    }
 }
 
-/// `node` has the claim's local PersistentVolume, if that still exists.
+/// `node` has or had the claim's local volume.
 fn to_create(deleted: &Value, data: &ClaimData, node: Option<&str>) -> Value {
     let mut claim = deleted.clone();
     let mut remove = |parent: &str, names: &[&str]| {
@@ -170,10 +200,6 @@ fn to_create(deleted: &Value, data: &ClaimData, node: Option<&str>) -> Value {
         return claim;
     }
     remove("/metadata/annotations", &[storage::BIND_COMPLETED]);
-    let node = match data {
-        ClaimData::Kept { node, .. } => Some(node.as_str()),
-        _ => node,
-    };
     if let Some(node) = node {
         let annotations = &mut claim["metadata"]["annotations"];
         annotations[storage::STORAGE_PROVISIONER] = local::DRIVER.into();
@@ -201,7 +227,8 @@ mod tests {
             json_patch::merge(&mut volume, &change);
             let volume = serde_json::from_value(volume).expect("a volume");
             let claim = serde_json::from_value(deleted()).expect("a claim");
-            assert_eq!(in_volume(&claim, &volume), expect, "{policy} {change}");
+            let now = "2026-01-01T00:01:00Z".parse().expect("a time");
+            assert_eq!(in_volume(&claim, &volume, now), expect, "{policy} {change}");
         };
         let retained = || Some(ClaimData::Retained { volume: "v".into() });
         check("Retain", json!({}), retained());
@@ -214,9 +241,33 @@ mod tests {
         check("Delete", json!({}), Some(ClaimData::Gone));
         let by_hand = json!({"metadata": {"annotations": null}});
         check("Delete", by_hand, retained());
-        let local = json!({"spec": {"csi": {"driver": local::DRIVER, "volumeHandle": "v"}, "nodeAffinity": {"required": {
+        let mut local = json!({"spec": {"csi": {"driver": local::DRIVER, "volumeHandle": "v"}, "nodeAffinity": {"required": {
             "nodeSelectorTerms": [{"matchExpressions": [{"key": local::HOSTNAME, "operator": "In", "values": ["n"]}]}]}}}});
+        check("Delete", local.clone(), retained());
+        local["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:59Z"});
+        check("Delete", local.clone(), Some(ClaimData::Deleting));
+        local["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
         check("Delete", local, retained());
+    }
+
+    #[test]
+    fn the_former_volume_tells_what_the_claim_does_not() {
+        let check = |driver: &str, policy: &str, node: Option<&str>, expect: &str| {
+            let volume = json!({"metadata": {}, "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": "u"},
+                "csi": {"driver": driver, "volumeHandle": "v"}, "nodeAffinity": {"required": {
+                "nodeSelectorTerms": [{"matchExpressions": [{"key": local::HOSTNAME, "operator": "In", "values": ["n"]}]}]}}}});
+            assert_eq!(FormerVolume::of(&volume, "another"), None);
+            let former = FormerVolume::of(&volume, "u").expect("it is bound");
+            let mut claim = deleted();
+            claim["metadata"]["annotations"] = json!({storage::STORAGE_PROVISIONER: driver});
+            let claim = serde_json::from_value(claim).expect("a claim");
+            assert_eq!(former_node(&claim, &former), node);
+            let data = without_volume(&claim, &former, None);
+            assert!(data.to_string().contains(expect), "{data}");
+        };
+        check(local::DRIVER, "Delete", Some("n"), "stays Pending");
+        check("example.com", "Retain", None, "stays Pending");
+        check("example.com", "Delete", None, "is gone");
     }
 
     #[test]
@@ -225,9 +276,9 @@ mod tests {
             let found = json!({"metadata": {"name": "n", "annotations": annotations}});
             let found = serde_json::from_value(found).expect("a node");
             let claim = serde_json::from_value(deleted()).expect("a claim");
-            let data = on_nodes(&claim, &[found]);
+            let data = without_volume(&claim, &FormerVolume::default(), Some(&found));
             assert!(data.to_string().contains(expect), "{data}");
-            let claim = to_create(&deleted(), &data, None);
+            let claim = to_create(&deleted(), &data, Some("n"));
             let annotations = &claim["metadata"]["annotations"];
             assert_eq!(claim["spec"]["volumeName"], volume);
             assert_eq!(annotations[storage::SELECTED_NODE], node);
@@ -236,10 +287,10 @@ mod tests {
         };
         let kept = json!({local::KEPT: "ns/c/w=2026-01-01T00:00:00Z,ns/c/u=2026-01-02T00:00:00Z"});
         check(kept, "node n until 2026-01-02", json!("v"), json!("n"));
-        check(json!({}), "stays Pending", json!("v"), json!("first"));
+        check(json!({}), "stays Pending", json!("v"), json!("n"));
         let of_another = json!({local::CAPACITY: "0", local::KEPT: "ns/c/w=2026-01-01T00:00:00Z"});
         check(of_another, "is gone", json!(null), json!(null));
         let orphaned = json!({local::CAPACITY: "0", local::USED: "v=ns/c"});
-        check(orphaned, "stays Pending", json!("v"), json!("first"));
+        check(orphaned, "stays Pending", json!("v"), json!("n"));
     }
 }

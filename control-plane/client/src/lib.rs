@@ -30,7 +30,7 @@ pub use client::{
     Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict,
     is_invalid, is_not_found,
 };
-pub use deleted_claim::{ClaimData, recover_claim};
+pub use deleted_claim::{ClaimData, FormerVolume, recover_claim};
 pub use event_recorder::EventType;
 pub use events::EventRecorder;
 pub use informer::{Change, Informer, Informers, ObjectKey, PartialMetadata, Summaries, Summary};

@@ -7,6 +7,7 @@
 //!
 //! Entries are small, so a scan reads no objects.
 
+use api_client::FormerVolume;
 use api_machinery::{Status, Timestamp};
 use api_server::{
     HISTORY_SECRETS_PREFIX, KeyRange, Op, Revision, Store, StoreError, Txn, from_store,
@@ -22,6 +23,7 @@ pub const PREFIX: &str = "/xebec-history/";
 pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const ENDPOINTS: (&str, &str) = ("", "endpoints");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
+pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
 /// What an entry counts beside its object. It bounds the number of entries, and with it the cost of a scan.
@@ -45,6 +47,9 @@ pub(crate) struct Entry {
     pub owners: Vec<String>,
     /// The number of objects that a deleted CRD had.
     pub instances: usize,
+    /// The volume of a deleted claim.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<FormerVolume>,
     pub states_bytes: u64,
 }
 

@@ -1,14 +1,15 @@
-//! Which writes the journal records, and what it notes of them. Objects are only scanned here, never parsed.
+//! Which writes the journal records, and what it notes of them. The written object is only scanned, never parsed.
 
 use std::borrow::Cow;
 
+use api_client::FormerVolume;
 use api_machinery::{Timestamp, scan};
 use api_server::{Host, Write};
 use http::header::USER_AGENT;
 
 use crate::api::{Action, Change};
 use crate::caller::namespace_uid;
-use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES, SECRETS};
+use crate::journal::{CLAIMS, CRDS, ENDPOINTS, Entry, NAMESPACES, SECRETS};
 use crate::states::EDITABLE_METADATA;
 
 const ADDONS: &str = "system:xebec-addons";
@@ -209,19 +210,28 @@ pub(crate) fn entry(
         ..Entry::default()
     };
     if action == Action::Delete {
-        let uids = owners(object)
-            .map(|owner| text(owner, &["uid"]))
-            .chain([text(object, TOKEN_ACCOUNT)]);
-        entry.owners = uids
-            .filter(|uid| (1..=UID_BYTES).contains(&uid.len()))
-            .take(OWNERS_LIMIT)
-            .collect();
-        if let (CRDS, Some((plural, group))) = (
-            entry.change.group_resource(),
-            entry.change.name.split_once('.'),
-        ) {
-            entry.instances = host.count(group, plural);
-        }
+        note_related_objects(host, &mut entry, object);
     }
     (entry.change.name.len() <= NAME_BYTES_LIMIT).then_some(entry)
+}
+
+/// What the undo of a deletion must know of other objects.
+fn note_related_objects(host: &dyn Host, entry: &mut Entry, object: &[u8]) {
+    let uids = owners(object)
+        .map(|owner| text(owner, &["uid"]))
+        .chain([text(object, TOKEN_ACCOUNT)]);
+    entry.owners = uids
+        .filter(|uid| (1..=UID_BYTES).contains(&uid.len()))
+        .take(OWNERS_LIMIT)
+        .collect();
+    let change = &entry.change;
+    match (change.group_resource(), change.name.split_once('.')) {
+        (CRDS, Some((plural, group))) => entry.instances = host.count(group, plural),
+        (CLAIMS, _) => {
+            let name = text(object, &["spec", "volumeName"]);
+            let volume = host.reader().get("", "persistentvolumes", "", &name);
+            entry.volume = volume.and_then(|volume| FormerVolume::of(&volume, &change.uid));
+        }
+        _ => {}
+    }
 }

@@ -9,7 +9,6 @@ use super::decision::Decision;
 use crate::api::Effect;
 use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES};
 
-pub(super) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(super) const PODS: (&str, &str) = ("", "pods");
 pub(super) const SERVICES: (&str, &str) = ("", "services");
 pub(super) const ACCOUNTS: (&str, &str) = ("", "serviceaccounts");

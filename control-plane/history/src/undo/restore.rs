@@ -1,14 +1,15 @@
 //! How an undo brings one deleted object back.
 
+use api_client::{ClaimData, recover_claim};
 use api_machinery::{ObjectExt, ObjectMutExt, Status};
 use serde_json::Value;
 
 use super::Undo;
 use super::decision::Decision;
-use super::kinds::{self, ACCOUNTS, CLAIMS, PODS, SERVICES};
+use super::kinds::{self, ACCOUNTS, PODS, SERVICES};
 use crate::api::{Action, Effect};
 use crate::caller::namespace_uid;
-use crate::journal::{self, CRDS, Entry, NAMESPACES};
+use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES};
 use crate::states::content;
 
 const OWNERS: &[&str] = &["metadata", "ownerReferences"];
@@ -150,8 +151,12 @@ impl Undo<'_> {
                 decision.noted("its driver may have deleted the data")
             }
             CLAIMS => {
+                let former = entry.volume.clone().unwrap_or_default();
                 let (data, body) =
-                    api_client::recover_claim(&self.objects.client, &decision.body).await?;
+                    recover_claim(&self.objects.client, &decision.body, &former).await?;
+                if data == ClaimData::Deleting {
+                    decision.effect = Effect::Wait;
+                }
                 Decision { body, ..decision }.noted(data.to_string())
             }
             // Operators keep there what they have done, such as a finished backup.
