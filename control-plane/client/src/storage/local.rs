@@ -15,7 +15,7 @@ pub const CAPACITY: &str = "local.xebec.io/room";
 pub const USED: &str = "local.xebec.io/used-volumes";
 /// On a Node: the deleted volumes that it keeps, as `NAMESPACE/CLAIM/UID=UNTIL`, joined by commas.
 pub const KEPT: &str = "local.xebec.io/kept-volumes";
-/// On a StorageClass, and copied to its volumes: how long a node keeps a deleted volume.
+/// On a PersistentVolume or its StorageClass: how long a node keeps a deleted volume.
 pub const KEEP_DELETED: &str = "local.xebec.io/keep-deleted";
 
 /// The node that has the volume, if it is a local one.

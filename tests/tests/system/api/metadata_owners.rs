@@ -253,6 +253,7 @@ const MARKS: &[(&str, End)] = &[
         "kubernetes.io/vac-protection",
         By("control-plane/controllers/src/volumes/protection/attributes_classes.rs"),
     ),
+    ("local.xebec.io/class-keep-deleted", WithObject),
     ("local.xebec.io/keep-deleted", User),
     ("local.xebec.io/kept-volumes", By(VOLUME_REPORT)),
     ("local.xebec.io/room", By(VOLUME_REPORT)),

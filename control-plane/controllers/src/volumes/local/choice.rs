@@ -24,17 +24,30 @@ const FS_TYPE: [&str; 2] = ["csi.storage.k8s.io/fstype", "fstype"];
 pub(super) const PATH: &str = "path";
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 pub(super) const DEFAULT_KEEP_SECONDS: u64 = 24 * 3600;
+/// On a volume: the [`KEEP_DELETED`] of its class when it was made. It applies once the class is deleted.
+const CLASS_KEEP_DELETED: &str = "local.xebec.io/class-keep-deleted";
 
-/// How long a node keeps a deleted volume, by the annotation of a class or a volume.
-pub(super) fn keep_seconds(object: &impl Meta) -> Result<u64, AgentError> {
-    let Some(text) = object.annotation(KEEP_DELETED) else {
+/// How long a node keeps the volume after its deletion. Its own annotation overrides that of its class.
+pub(super) fn keep_seconds(
+    volume: &PersistentVolume,
+    class: Option<&StorageClass>,
+) -> Result<u64, AgentError> {
+    match (volume.annotation(KEEP_DELETED), class) {
+        (Some(own), _) => parse_keep_seconds(Some(own), "PersistentVolume"),
+        (None, Some(class)) => parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass"),
+        (None, None) => parse_keep_seconds(volume.annotation(CLASS_KEEP_DELETED), "StorageClass"),
+    }
+}
+
+fn parse_keep_seconds(text: Option<&str>, kind: &str) -> Result<u64, AgentError> {
+    let Some(text) = text else {
         return Ok(DEFAULT_KEEP_SECONDS);
     };
     let duration = parse_duration(text).ok();
     let seconds = duration.and_then(|duration| u64::try_from(duration.as_secs()).ok());
     seconds.ok_or_else(|| {
         AgentError::of_all(format!(
-            "annotation {KEEP_DELETED} of the StorageClass is {text:?}: it must be a duration such as 72h, or 0"
+            "annotation {KEEP_DELETED} of the {kind} is {text:?}: it must be a duration such as 72h, or 0"
         ))
     })
 }
@@ -56,7 +69,7 @@ pub(super) fn wanted(
             "a local volume cannot be made from a snapshot or another claim",
         ));
     }
-    keep_seconds(class)?;
+    parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass")?;
     let parameters = class.parameters.clone().unwrap_or_default();
     if let Some(name) = parameters
         .keys()
@@ -118,7 +131,7 @@ pub(super) fn volume(
     let mut volume = provision::volume(claim, class, made.bytes, volume_spec(node, handle, made));
     if let Some(duration) = class.annotation(KEEP_DELETED) {
         let annotations = volume.metadata.annotations.get_or_insert_default();
-        annotations.insert(KEEP_DELETED.into(), duration.into());
+        annotations.insert(CLASS_KEEP_DELETED.into(), duration.into());
     }
     volume
 }
@@ -205,10 +218,17 @@ mod tests {
     }
 
     #[test]
-    fn a_class_says_how_long_deleted_volumes_are_kept() {
+    fn volume_or_class_says_how_long_deleted_volumes_are_kept() {
         let check = |text: Option<&str>, expect: Option<u64>| {
             let class = class(json!({"metadata": {"annotations": {KEEP_DELETED: text}}}));
-            assert_eq!(keep_seconds(&class).ok(), expect, "{text:?}");
+            let (claim, node, made) = Default::default();
+            let mut volume = volume(&claim, &class, &node, "v", &made);
+            assert_eq!(keep_seconds(&volume, Some(&class)).ok(), expect, "{text:?}");
+            assert_eq!(keep_seconds(&volume, None).ok(), expect, "{text:?}");
+            let changed = StorageClass::default();
+            assert_eq!(keep_seconds(&volume, Some(&changed)), Ok(86_400));
+            volume.metadata.annotations = Some([(KEEP_DELETED.into(), "7s".into())].into());
+            assert_eq!(keep_seconds(&volume, Some(&class)), Ok(7));
         };
         check(None, Some(86_400));
         check(Some("0"), Some(0));

@@ -80,16 +80,12 @@ impl Local {
         })
     }
 
-    /// What the class says now; if it was deleted, what it said when the volume was made.
     fn keep_seconds(&self, volume: &Arc<PersistentVolume>) -> u64 {
         let class = ObjectKey::new("", storage::volume_class(volume));
-        let seconds = match self.classes.get(&class) {
-            Some(class) => choice::keep_seconds(class.as_ref()),
-            None => choice::keep_seconds(volume.as_ref()),
-        };
+        let seconds = choice::keep_seconds(volume, self.classes.get(&class).as_deref());
         seconds.unwrap_or_else(|failure| {
             let message = format!("{failure}; the default applies");
-            self.warn(volume, "InvalidStorageClass", message);
+            self.warn(volume, "InvalidAnnotation", message);
             DEFAULT_KEEP_SECONDS
         })
     }
