@@ -45,7 +45,16 @@ impl Reserved {
 
     /// Refuses what would not leave the node its reserve.
     pub(super) fn admit(&self, disk: Supply, bytes: u64) -> Result<()> {
-        let capacity = self.capacity(disk);
+        Self::fit(bytes, self.capacity(disk))
+    }
+
+    /// A restored volume may use the headroom, because its data would otherwise be lost.
+    pub(super) fn admit_restored(&self, disk: Supply, bytes: u64) -> Result<()> {
+        let (pressure, _) = self.threshold_and_headroom(disk.all);
+        Self::fit(bytes, disk.free.saturating_sub(pressure + self.system))
+    }
+
+    fn fit(bytes: u64, capacity: u64) -> Result<()> {
         if bytes <= capacity {
             return Ok(());
         }
@@ -109,6 +118,9 @@ mod tests {
             system: 0,
         };
         assert!(keep.admit(disk, 7 * GIB).is_ok());
+        assert!(keep.admit_restored(disk, 8 * GIB).is_ok());
+        assert!(keep.admit_restored(disk, 10 * GIB).is_err());
+        assert!(keep.admit_restored(Supply { free: 0, ..disk }, 0).is_ok());
         let refused = keep.admit(disk, 9 * GIB).expect_err("too much");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(

@@ -57,6 +57,9 @@ impl LocalVolumes {
                         let message = format!("another volume on this node is named {handle}");
                         return Err(Status::failed_precondition(message));
                     }
+                    let _guard = node.space.lock();
+                    node.keep
+                        .admit_restored(node.unpromised()?, volume.unused_quota)?;
                     node.kept.restore(volume, &node.folders)
                 })?;
             }

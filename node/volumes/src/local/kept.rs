@@ -32,6 +32,8 @@ pub(super) struct KeptVolume {
     /// What its removal frees on the disk.
     pub(super) bytes: u64,
     pub(super) inodes: u64,
+    /// The part of its quota that it does not use. That space is promised to it again when it is restored.
+    pub(super) unused_quota: u64,
 }
 
 /// The kept volumes of all directories, which may share a disk.
@@ -189,5 +191,6 @@ fn read(root: usize, folders: &Folders, handle: String) -> Option<KeptVolume> {
         project: description.project,
         bytes,
         inodes,
+        unused_quota: description.project.map_or(0, |_| description.bytes - bytes),
     })
 }
