@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use control_plane::Schedule;
-use futures::future::{OptionFuture, join4};
+use futures::future::{BoxFuture, OptionFuture, join4};
 use futures::{FutureExt, TryStreamExt};
 use health::Health;
 use jiff::Timestamp;
@@ -95,14 +95,22 @@ pub struct ScheduleOptions {
     pub continuous: Option<continuous::Options>,
 }
 
-/// The report, and the work that keeps it current until it is dropped. None if snapshots are turned off.
+/// The work of a master's backups.
+pub struct Tasks {
+    /// Runs until it is dropped.
+    pub run: BoxFuture<'static, ()>,
+    /// Uploads the last changes to the continuous backup. Await it after `run` was dropped, and before the store stops.
+    pub flush: BoxFuture<'static, ()>,
+}
+
+/// The report, and the work that keeps it current. None if snapshots are turned off.
 pub fn schedule(
     options: ScheduleOptions,
     store: &Store,
     server: &Path,
     name: &str,
     health: &Health,
-) -> Option<(watch::Receiver<Report>, impl Future<Output = ()> + use<>)> {
+) -> Option<(watch::Receiver<Report>, Tasks)> {
     let folder = Folder {
         path: options
             .directory
@@ -123,6 +131,10 @@ pub fn schedule(
         .map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
     let retention = options.bucket_retention;
     let server = server.to_owned();
+    let flush = backup
+        .clone()
+        .map(|backup| async move { backup.flush().await });
+    let flush = OptionFuture::from(flush).map(drop).boxed();
     let start = move || {
         let uploading = bucket.clone().map(|(bucket, check)| {
             let folder = Folder {
@@ -151,8 +163,8 @@ pub fn schedule(
     };
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);
-    let work = check.keep_running(CancellationToken::new(), start);
-    options.is_enabled.then_some((report, work))
+    let run = check.keep_running(CancellationToken::new(), start).boxed();
+    options.is_enabled.then_some((report, Tasks { run, flush }))
 }
 
 async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Sender<Report>) {

@@ -21,6 +21,7 @@ use cluster_settings::ClusterSettings;
 use control_plane::{ControlPlane, ControlPlaneConfig, Leadership};
 use etcd_api::{Front, Options};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use health::Health;
 use pki::{Pki, StoreTls};
 use raft_store::Store;
@@ -168,6 +169,7 @@ async fn serve(
         node_shutdown,
         heartbeat,
         api_vip,
+        flush_backup,
     } = match begun {
         Ok(running) => running,
         Err(outcome) => {
@@ -203,6 +205,9 @@ async fn serve(
         }
         lifetime.end().await;
         control_plane.shutdown().await;
+        if let Some(flush) = flush_backup {
+            flush.await;
+        }
         store.shutdown().await;
     };
     tokio::select! {
@@ -257,6 +262,8 @@ struct Running {
     heartbeat: JoinHandle<()>,
     /// Releases the masters' address when it stops.
     api_vip: JoinHandle<()>,
+    /// Uploads the last changes, once the API accepts no more.
+    flush_backup: Option<BoxFuture<'static, ()>>,
 }
 
 async fn start(
@@ -321,16 +328,24 @@ async fn start(
     masters::warn_about_two(&store);
     show_metrics(&store, front, living, &control_plane, identified, lifetime);
     // Not before the store holds the cluster's keys.
-    let saving = saving.map(|saving| stop.clone().run_until_cancelled_owned(saving));
-    let _detached = saving.map(|saving| lifetime.tasks.spawn(saving));
+    let flush_backup = saving.map(|tasks| start_backups(tasks, lifetime));
     let api = SocketAddr::new(identified.advertise_address, port);
     Ok(Running {
         control_plane,
         agent,
         node_shutdown,
+        flush_backup,
         api_vip: api_vip::start(args, identified, settings, store.clone(), pki, stop.clone()),
         heartbeat: keep_heartbeat(store, identified, api, stop.clone()),
     })
+}
+
+fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'static, ()> {
+    let stop = lifetime.shutdown.clone();
+    lifetime
+        .tasks
+        .spawn(stop.run_until_cancelled_owned(tasks.run));
+    tasks.flush
 }
 
 /// etcd's API over the store, served unless its port is 0.

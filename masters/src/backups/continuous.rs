@@ -20,12 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use health::{Check, Health};
+use parking_lot::Mutex;
 use raft_store::Store;
 
 use crate::copy;
 pub use archive::Archive;
+use changes::Position;
 pub use error::Error;
 pub use moment::{Moment, Target, Window, windows};
+use names::Timeline;
 pub(super) use progress::Progress;
 pub use progress::Status;
 use times::Times;
@@ -49,6 +52,8 @@ pub(super) struct Backup {
     retention: Duration,
     store: Store,
     times: Times,
+    /// How far this master has written the archive. None unless it uploads, or did so until it was stopped.
+    end: Mutex<Option<(Timeline, Position)>>,
     pub progress: Arc<Progress>,
     check: Check,
     snapshot_check: Check,
@@ -61,6 +66,7 @@ impl Backup {
             archive,
             retention,
             times: Times::new(store.clone()),
+            end: Mutex::default(),
             store,
             check: health.check("continuous-backup", FIX),
             snapshot_check: health.check("continuous-backup-snapshot", FIX),
@@ -84,6 +90,7 @@ impl Backup {
     async fn follow_leadership(&self) -> Option<()> {
         let mut leadership = self.store.leadership();
         loop {
+            *self.end.lock() = None;
             self.progress.set_active(false);
             self.check.pass();
             self.snapshot_check.pass();

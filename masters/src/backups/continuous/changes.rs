@@ -1,7 +1,7 @@
 //! Collects the store's changes into segments, and uploads one at a time. What waits meanwhile stays in the store's history.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -9,7 +9,7 @@ use raft_store::{Event, EventKind, PutRequest, Watcher};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::names::{SegmentName, SnapshotName, Timeline};
 use super::segment::{Change, Segment};
@@ -23,6 +23,10 @@ const LEASES: &str = "/registry/leases/";
 const FULL_BYTES: usize = 4 << 20;
 /// The time to live of a lease that has ended before its segment was made.
 const ENDED_LEASE_SECONDS: i64 = 60;
+/// How long a master that stops waits for its last uploads.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it waits for a leader to tell the leases' times to live. The other masters may be stopping too.
+const FLUSH_LEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The end of a timeline.
 #[derive(Clone, Serialize, Deserialize)]
@@ -85,47 +89,86 @@ impl Backup {
         let mut watcher = self.watch_from(position.seen + 1)?;
         loop {
             self.progress.set_waiting_since(None);
-            let mut segment = self.collect(&mut watcher, &mut position).await?;
-            let last = segment.changes.last().expect("a change has made it due");
-            let name = SegmentName {
-                timeline,
-                upto: last.revision,
-                after: position.uploaded,
-                time: last.time(),
-            };
-            let leases: BTreeSet<i64> = segment.changes.iter().map(|change| change.lease).collect();
-            for lease in leases.range(..0).chain(leases.range(1..)) {
-                let granted = self
-                    .store
-                    .lease_time_to_live(*lease, false)
-                    .await?
-                    .granted_ttl;
-                segment.leases.insert(
-                    *lease,
-                    if granted > 0 {
-                        granted
-                    } else {
-                        ENDED_LEASE_SECONDS
-                    },
-                );
+            *self.end.lock() = Some((timeline, position.clone()));
+            if let Some(mut segment) = self.collect(&mut watcher, &mut position, i64::MAX).await? {
+                self.add_leases(&mut segment).await?;
+                position = self.upload(timeline, &position, segment).await?;
+                uploaded.send_replace(position.clone());
             }
-            let packed = spawn_blocking(move || segment.pack(&name)).await?;
-            while let Err(error) = self.archive.write(&name.path(), packed.clone()).await {
-                self.check.fail(health::describe(&error));
-                sleep(INTERVAL).await;
-            }
-            self.check.pass();
-            position = Position::at_segment(&name);
-            uploaded.send_replace(position.clone());
         }
     }
 
-    /// Returns when a segment is due.
+    /// Uploads what was waiting when [`Self::run`] was dropped, and what has been applied since. It needs no quorum.
+    pub async fn flush(&self) {
+        let end = self.end.lock().take();
+        let Some((timeline, position)) = end else {
+            return;
+        };
+        let error = match timeout(FLUSH_TIMEOUT, self.upload_rest(timeline, position)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => health::describe(&error),
+            Err(_) => "timed out".to_owned(),
+        };
+        tracing::warn!(%error, "failed to upload the last changes to the continuous backup; the next leader uploads them");
+    }
+
+    async fn upload_rest(&self, timeline: Timeline, mut position: Position) -> Result<(), Error> {
+        let last = self.store.revision();
+        while position.seen < last {
+            let mut watcher = self.watch_from(position.seen + 1)?;
+            let Some(mut segment) = self.collect(&mut watcher, &mut position, last).await? else {
+                break;
+            };
+            let _ = timeout(FLUSH_LEASES_TIMEOUT, self.add_leases(&mut segment)).await;
+            position = self.upload(timeline, &position, segment).await?;
+        }
+        Ok(())
+    }
+
+    /// If this fails or is dropped, the remaining leases count as ended.
+    async fn add_leases(&self, segment: &mut Segment) -> Result<(), Error> {
+        for change in segment.changes.iter().filter(|change| change.lease != 0) {
+            segment.leases.insert(change.lease, ENDED_LEASE_SECONDS);
+        }
+        for (lease, seconds) in &mut segment.leases {
+            let found = self.store.lease_time_to_live(*lease, false).await?;
+            if found.granted_ttl > 0 {
+                *seconds = found.granted_ttl;
+            }
+        }
+        Ok(())
+    }
+
+    /// Retries until the segment is written, and returns the new end of the timeline.
+    async fn upload(
+        &self,
+        timeline: Timeline,
+        after: &Position,
+        segment: Segment,
+    ) -> Result<Position, Error> {
+        let last = segment.changes.last().expect("a change has made it due");
+        let name = SegmentName {
+            timeline,
+            upto: last.revision,
+            after: after.uploaded,
+            time: last.time(),
+        };
+        let packed = spawn_blocking(move || segment.pack(&name)).await?;
+        while let Err(error) = self.archive.write(&name.path(), packed.clone()).await {
+            self.check.fail(health::describe(&error));
+            sleep(INTERVAL).await;
+        }
+        self.check.pass();
+        Ok(Position::at_segment(&name))
+    }
+
+    /// Returns when a segment is due, or at the revision `last`. None if nothing up to there needs an upload.
     async fn collect(
         &self,
         watcher: &mut Watcher,
         position: &mut Position,
-    ) -> Result<Segment, Error> {
+        last: i64,
+    ) -> Result<Option<Segment>, Error> {
         let (mut segment, mut bytes, mut due) = (Segment::default(), 0, None);
         let mut recorded = Instant::now();
         while bytes < FULL_BYTES {
@@ -157,16 +200,22 @@ impl Backup {
                 bytes += event.kv.key.len() + event.kv.value.len();
                 segment.changes.push(Change::new(event, time));
             }
+            if batch.revision >= last {
+                return Ok(due.map(|_| segment));
+            }
             if due.is_none() && recorded.elapsed() >= HOUSEKEEPING {
                 position.seen = batch.revision;
                 self.record_idle(position).await;
                 recorded = Instant::now();
             }
         }
-        Ok(segment)
+        Ok(Some(segment))
     }
 
     async fn record_idle(&self, position: &Position) {
+        if let Some((_, end)) = self.end.lock().as_mut() {
+            end.seen = position.seen;
+        }
         let put = PutRequest {
             key: IDLE_KEY,
             value: serde_json::to_vec(position)

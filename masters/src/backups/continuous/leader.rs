@@ -22,6 +22,7 @@ impl Backup {
         loop {
             self.progress.set_has_snapshot(false);
             let Err(error) = self.write_timeline().await;
+            *self.end.lock() = None;
             if self.check.passes() {
                 backoff = INTERVAL;
             }

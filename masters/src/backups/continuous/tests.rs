@@ -328,3 +328,19 @@ async fn a_restored_key_keeps_its_time_to_live() {
     restored.shutdown().await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_master_that_stops_uploads_its_last_changes() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.upload("a").await;
+    cluster.tasks.clear();
+    let (_, last) = cluster.write(vec![put(OBJECTS, "last", 0)]).await;
+    cluster.write(vec![put("/xebec/masters/a", "", 0)]).await;
+    cluster.backups[0].flush().await;
+    assert_eq!(cluster.restore(Target::Latest).await.unwrap(), last);
+
+    cluster.restart_backup();
+    cluster.assert_restores(&cluster.upload("b").await).await;
+    assert_eq!(cluster.archive.snapshots().await.unwrap().len(), 1);
+    cluster.stop().await;
+}
