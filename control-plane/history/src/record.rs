@@ -17,7 +17,7 @@ const CASCADING_USERS: [&str; 2] = [
     "system:serviceaccount:kube-system:generic-garbage-collector",
     "system:serviceaccount:kube-system:namespace-controller",
 ];
-const TOKEN_ACCOUNT: &[&str] = &[
+pub(crate) const TOKEN_ACCOUNT: &[&str] = &[
     "metadata",
     "annotations",
     "kubernetes.io/service-account.uid",

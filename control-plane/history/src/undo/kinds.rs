@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::decision::Decision;
 use crate::api::Effect;
 use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES};
+use crate::record::TOKEN_ACCOUNT;
 
 pub(super) const PODS: (&str, &str) = ("", "pods");
 pub(super) const SERVICES: (&str, &str) = ("", "services");
@@ -86,7 +87,44 @@ pub(super) fn pod(mut decision: Decision) -> Decision {
         pod.remove_field(&["spec", "nodeName"]);
     }
     pod.remove_field(&["spec", "ephemeralContainers"]);
+    // Admission sets these from the pod's classes, and rejects values that differ from what the classes say now.
+    for field in ["priority", "preemptionPolicy", "overhead"] {
+        pod.remove_field(&["spec", field]);
+    }
+    for field in ["/spec/affinity", "/spec/topologySpreadConstraints"] {
+        if let Some(terms) = pod.pointer_mut(field) {
+            remove_merged_label_keys(terms);
+        }
+    }
     Decision::write(Effect::Restore, decision.body).noted("it starts again, with a new UID")
+}
+
+/// Creation merges a pod's `matchLabelKeys` into its selectors, and rejects a key that is there twice.
+fn remove_merged_label_keys(value: &mut Value) {
+    let keys = value.list(&["matchLabelKeys"]).to_vec();
+    if let Some(Value::Array(expressions)) = value.pointer_mut("/labelSelector/matchExpressions") {
+        expressions.retain(|one| one["operator"] != "In" || !keys.contains(&one["key"]));
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_merged_label_keys),
+        Value::Object(fields) => fields.values_mut().for_each(remove_merged_label_keys),
+        _ => {}
+    }
+}
+
+/// Only the status says which revision the pods below the partition run. Without it, a canary would go to all of them.
+pub(super) fn stateful_set(mut decision: Decision) -> Decision {
+    let revision = decision.body.field(&["status", "currentRevision"]);
+    decision.marks.status = revision.map(
+        |name| serde_json::json!({"replicas": 0, "currentRevision": name, "availableReplicas": 0}),
+    );
+    decision
+}
+
+/// The UID of the ServiceAccount whose token the Secret holds.
+pub(super) fn token_account(secret: &Value) -> Option<&str> {
+    let uid = secret.text(TOKEN_ACCOUNT);
+    (secret["type"] == "kubernetes.io/service-account-token" && !uid.is_empty()).then_some(uid)
 }
 
 /// If a finished Job stayed away, the next apply or `helm upgrade` would create it and run it.

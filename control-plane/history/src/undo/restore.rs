@@ -2,14 +2,15 @@
 
 use api_client::{ClaimData, recover_claim};
 use api_machinery::{ObjectExt, ObjectMutExt, Status};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Undo;
 use super::decision::Decision;
 use super::kinds::{self, ACCOUNTS, PODS, SERVICES};
 use crate::api::{Action, Effect};
 use crate::caller::namespace_uid;
-use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES};
+use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES, SECRETS};
+use crate::record::TOKEN_ACCOUNT;
 use crate::states::content;
 
 const OWNERS: &[&str] = &["metadata", "ownerReferences"];
@@ -141,6 +142,8 @@ impl Undo<'_> {
             PODS => kinds::pod(decision),
             ("batch", "jobs") => kinds::job(decision, self.root.change.time),
             ("batch", "cronjobs") => kinds::cron_job(decision),
+            ("apps", "statefulsets") => kinds::stateful_set(decision),
+            SECRETS => self.restore_secret(decision).await?,
             SERVICES => kinds::service(decision, self.objects.taken_addresses()),
             ACCOUNTS if !change.cascade => {
                 decision.noted("its unexpired tokens become valid again")
@@ -182,6 +185,35 @@ impl Undo<'_> {
         })
     }
 
+    /// The token controller deletes the Secret of a token whose ServiceAccount is missing or has another UID.
+    async fn restore_secret(&self, mut decision: Decision) -> Result<Decision, Status> {
+        let secret = &decision.body;
+        let Some(earlier) = kinds::token_account(secret) else {
+            return Ok(decision);
+        };
+        let name = secret
+            .annotation("kubernetes.io/service-account.name")
+            .unwrap_or_default();
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": name});
+        let now = self.objects.owner_uid(&account, secret.namespace()).await?;
+        Ok(match now {
+            Some(uid) if uid != earlier => {
+                decision.body.set(TOKEN_ACCOUNT, uid);
+                decision.body.remove_field(&["data", "token"]);
+                decision.noted("its ServiceAccount was replaced, so it gets a new token")
+            }
+            None if !self.cascade.uids.contains(earlier) => Decision::new(
+                Effect::Conflict,
+                format!(
+                    "its ServiceAccount is gone; first undo the deletion of serviceaccount/{name}"
+                ),
+            ),
+            // The controller may create this ServiceAccount before the undo does.
+            None if name == "default" => decision.noted("it may get a new token"),
+            _ => decision,
+        })
+    }
+
     /// Another object has taken the name.
     fn replace(&self, entry: &Entry, mut earlier: Value, current: &Value) -> Decision {
         for field in KEPT {
@@ -198,6 +230,16 @@ impl Undo<'_> {
                     self.root.change.id
                 ),
             ),
+            SECRETS
+                if kinds::token_account(&earlier)
+                    .zip(kinds::token_account(current))
+                    .is_some_and(|(old, new)| old != new) =>
+            {
+                Decision::new(
+                    Effect::Skip,
+                    "a newer ServiceAccount has a token of this name",
+                )
+            }
             NAMESPACES if !overwrite => conflict(
                 "a newer namespace has this name; --overwrite restores the objects into it",
             ),

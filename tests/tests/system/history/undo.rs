@@ -197,3 +197,42 @@ fn nothing_newer_is_overwritten_without_a_flag() -> Result<()> {
     )?;
     contains(&kubectl.fail("get svc/other", "")?, "not found")
 }
+
+#[test]
+fn what_admission_and_controllers_derived_survives_an_undo() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let shows = |object: &str, path: &str, part: &str| {
+        until(object, || {
+            contains(
+                &kubectl.run(&format!("get {object} -o jsonpath={path}"))?,
+                part,
+            )
+        })
+    };
+    let delete_and_undo = |object: &str, is_over: &dyn Fn() -> Result<String>| {
+        kubectl.run(&format!("delete {object}"))?;
+        until("the deletion is over", is_over)?;
+        xebec(kubectl, &format!("undo {object} --yes"))
+    };
+    shows("sa/default", "{.metadata.name}", "default")?;
+    kubectl.run_with(APPLY, include_str!("derived.yaml"))?;
+
+    kubectl.run("create priorityclass usual --value=7 --global-default")?;
+    delete_and_undo("pod/spread", &|| kubectl.fail("get pod/spread", ""))?;
+    shows("pod/spread", "{.spec.priority}", "7")?;
+
+    shows("sts/db", "{.status.currentRevision}", "db-")?;
+    kubectl.run("set image sts/db db=db:2")?;
+    delete_and_undo("sts/db", &|| kubectl.fail("get pod/db-0", ""))?;
+    shows("pods -l app=db", "{..image}", "db:1 db:2")?;
+
+    // Every token begins with these characters in base64.
+    shows("secret/token", "{.data.token}", "ZXlK")?;
+    let plan = delete_and_undo("sa/default", &|| {
+        kubectl.run("get sa/default")?;
+        kubectl.fail("get secret/token", "")
+    })?;
+    contains(&plan, "it gets a new token")?;
+    shows("secret/token", "{.data.token}", "ZXlK")
+}
