@@ -1,4 +1,5 @@
 // Reads the journal of changes. It has no watch, and each request scans it, so only what is on screen is asked for.
+// Only drawing starts a request, and a hidden tab draws no frames.
 
 import { get } from "./api.js";
 import { redraw } from "./dom.js";
