@@ -52,7 +52,7 @@ impl Backoff {
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub pod: Arc<PodInfo>,
-    /// When it arrived, or last failed.
+    /// When it arrived, last failed, or was moved back.
     since: Instant,
     /// How often it has been tried.
     pub tries: u32,
@@ -184,7 +184,8 @@ impl Queue {
         for ((priority, ..), key) in own {
             self.sequence += 1;
             let order = (priority, now, self.sequence);
-            if let Some((_, sub_queue)) = self.waiting.get_mut(&key) {
+            if let Some((waiting, sub_queue)) = self.waiting.get_mut(&key) {
+                waiting.since = now;
                 *sub_queue = SubQueue::Ready(order);
             }
             self.ready.insert((order, key));
@@ -475,5 +476,18 @@ mod tests {
         queue.move_back("slow", now);
         let order = std::iter::from_fn(|| Some(queue.pop(now)?.pod.key.name.clone()));
         assert_eq!(String::from_iter(order), "cba");
+    }
+
+    #[test]
+    fn an_update_does_not_undo_a_move_back() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        let later = |seconds| now + Duration::from_secs(seconds);
+        let other = json!({"metadata": {"namespace": "other", "name": "other"}});
+        let other = PodInfo::new(serde_json::from_value(other).expect("a pod"));
+        queue.add(pod("slow", 0), now);
+        queue.add(Arc::new(other), later(1));
+        queue.move_back("default", later(2));
+        queue.add(pod("slow", 0), later(3));
+        assert_eq!(popped(&mut queue, later(3)), Some("other".into()));
     }
 }
