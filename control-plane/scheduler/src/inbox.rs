@@ -1,8 +1,10 @@
 //! A state that one thread works on for long stretches, and that others change without ever waiting for it.
 
+use std::pin::pin;
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 /// With more changes waiting, their senders apply them if the state is free. Each holds parsed objects.
 const BACKLOG: usize = 1024;
@@ -14,6 +16,10 @@ pub struct Inbox<S> {
     state: Mutex<S>,
     mail: Mutex<Mail<S>>,
     arrived: Condvar,
+    /// The same as `arrived`, for an owner that also waits for a future.
+    sent: Notify,
+    /// The owner has taken the state to work on it.
+    taken: Notify,
 }
 
 struct Mail<S> {
@@ -31,6 +37,8 @@ impl<S> Inbox<S> {
                 is_new: false,
             }),
             arrived: Condvar::new(),
+            sent: Notify::new(),
+            taken: Notify::new(),
         }
     }
 
@@ -42,6 +50,7 @@ impl<S> Inbox<S> {
         let is_behind = mail.updates.len() > BACKLOG;
         drop(mail);
         self.arrived.notify_one();
+        self.sent.notify_one();
         if is_behind && let Some(mut state) = self.state.try_lock() {
             self.apply(&mut state);
         }
@@ -51,7 +60,30 @@ impl<S> Inbox<S> {
     pub fn current(&self) -> MutexGuard<'_, S> {
         let mut state = self.state.lock();
         self.apply(&mut state);
+        self.taken.notify_waiters();
         state
+    }
+
+    /// Wakes the owner. The result completes at its next call of [`current`](Self::current), whoever applies changes until then.
+    pub fn ping(&self) -> impl Future<Output = ()> {
+        let taken = self.taken.notified();
+        self.send(|_| {});
+        taken
+    }
+
+    /// For the owner: applies changes as they are sent, until `future` completes. `observe` sees the state after each batch.
+    pub async fn apply_until<T>(&self, future: impl Future<Output = T>, observe: impl Fn(&S)) -> T {
+        let mut future = pin!(future);
+        loop {
+            tokio::select! {
+                biased;
+                output = &mut future => return output,
+                () = self.sent.notified() => {}
+            }
+            let mut state = self.state.lock();
+            self.apply(&mut state);
+            observe(&state);
+        }
     }
 
     /// For the owner: blocks until something is sent, or until the deadline.
@@ -70,6 +102,10 @@ impl<S> Inbox<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
@@ -83,5 +119,20 @@ mod tests {
         (2 * BACKLOG..4 * BACKLOG).for_each(send);
         assert!(inbox.mail.lock().updates.len() <= BACKLOG);
         assert_eq!(*inbox.current(), Vec::from_iter(0..4 * BACKLOG));
+    }
+
+    #[test]
+    fn a_blocked_owner_sees_changes_and_responds_to_no_ping() {
+        let (inbox, seen) = (Inbox::new(0_usize), Cell::new(0));
+        let mut ping = pin!(inbox.ping());
+        for _ in 0..2 * BACKLOG {
+            inbox.send(|count| *count += 1);
+        }
+        let blocked = inbox.apply_until(std::future::pending::<()>(), |count| seen.set(*count));
+        assert!(blocked.now_or_never().is_none());
+        assert_eq!(seen.get(), 2 * BACKLOG);
+        assert!(ping.as_mut().now_or_never().is_none());
+        drop(inbox.current());
+        assert!(ping.now_or_never().is_some());
     }
 }

@@ -6,6 +6,7 @@
 //! Upstream: `pkg/scheduler/scheduler.go`.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ use crate::state::{Decision, State};
 
 /// Bindings under way at once.
 const BINDINGS_LIMIT: usize = 64;
-/// The loop counts as standing still if it has not taken a change within this time.
+/// The loop counts as standing still if it has not been ready for a decision within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often that is tried, and the longest that the loop sleeps.
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ const PANIC_FIX: &str =
 pub struct Shared {
     state: Inbox<State>,
     panics: Panics,
-    /// The lengths of the queues after the last decision.
+    /// The lengths of the queues as the loop last saw them.
     pub pending: Mutex<[(&'static str, usize); 4]>,
     /// What the scheduler itself uses.
     pub handle: Handle,
@@ -191,30 +192,31 @@ impl Shared {
             _ = &mut ended => {}
             () = progress.probe(PROBE_PERIOD, STALL_TIMEOUT, || self.ping()) => {}
             () = self.term.cancelled() => {
-                drop(self.ping());
+                drop(self.state.ping());
                 let _ = timeout(STOP_TIMEOUT, ended).await;
             }
         }
         progress.pass();
     }
 
-    /// Wakes the loop. The result completes when the loop is between two decisions.
-    fn ping(&self) -> oneshot::Receiver<()> {
-        let (respond, response) = oneshot::channel();
-        self.state.send(|_| _ = respond.send(()));
-        response
+    /// Completes when the loop is ready for a decision.
+    async fn ping(&self) -> Result<(), Infallible> {
+        self.state.ping().await;
+        Ok(())
     }
 
     fn schedule_pods(self: Arc<Self>) {
+        let publish = |state: &State| *self.pending.lock() = state.queue.lengths();
         let next_permit = || {
-            self.term
-                .run_until_cancelled(self.bindings.clone().acquire_owned())
+            let permit = self.bindings.clone().acquire_owned();
+            self.state
+                .apply_until(self.term.run_until_cancelled(permit), publish)
         };
         while let Some(Ok(permit)) = futures::executor::block_on(next_permit()) {
             let mut state = self.state.current();
             let now = Instant::now();
             let (decided, deadline) = (state.decide(now), state.queue.next_deadline());
-            *self.pending.lock() = state.queue.lengths();
+            publish(&state);
             drop(state);
             match decided {
                 Some(Decision::Bind {
