@@ -29,6 +29,8 @@ struct Queue {
     due: BTreeMap<(Instant, u64), (ObjectId, SeriesId)>,
     arrivals: u64,
     is_closed: bool,
+    /// When an outage may next cost an Event.
+    next_drop: Instant,
 }
 
 enum Next {
@@ -73,6 +75,7 @@ impl Writer {
             due: BTreeMap::new(),
             arrivals: 0,
             is_closed: false,
+            next_drop: Instant::now(),
         };
         Self {
             sink,
@@ -138,13 +141,13 @@ impl Writer {
     }
 
     async fn send(&self, write: &Write, tries: u32) {
-        for tried in 1..=tries {
+        for tried in 1..=u32::MAX {
             let may_exist = write.series.writes > 0 || tried > 1;
             let Err(error) = self.write(write, may_exist).await else {
                 return;
             };
             let is_transient = error.code.is_none_or(|code| code >= 500 || code == 429);
-            if !is_transient || tried == tries {
+            if !is_transient || (tried >= tries && self.may_drop(&error)) {
                 let component = self.options.component;
                 tracing::debug!(
                     error = error.message,
@@ -156,6 +159,20 @@ impl Writer {
             }
             sleep(self.options.retry_delay).await;
         }
+    }
+
+    /// An outage costs one Event for each round of tries, as upstream, however many writes are in flight. A 500 may concern one
+    /// Event alone, as that of a broken webhook does, and must not hold up the others for longer.
+    fn may_drop(&self, error: &WriteError) -> bool {
+        let (mut queue, now) = (self.queue.lock(), Instant::now());
+        if queue.is_closed || error.code == Some(500) {
+            return true;
+        }
+        let is_due = now >= queue.next_drop;
+        if is_due {
+            queue.next_drop = now + self.options.retry_delay * TRIES;
+        }
+        is_due
     }
 
     async fn write(&self, write: &Write, may_exist: bool) -> Result<(), WriteError> {
@@ -240,11 +257,11 @@ mod tests {
         }
 
         fn dropped(&self, reason: &'static str, _: u64) {
-            panic!("dropped: {reason}");
+            self.created.lock().push(format!("dropped: {reason}"));
         }
     }
 
-    /// What is created of these objects' reasons within `seconds`. The API is down at first, and then takes a second for each write.
+    /// What is created or dropped of these objects' reasons within `seconds`. The API is down at first, and then takes a second for each write.
     async fn created(
         occurrences: &[(&str, &str)],
         outage_seconds: u64,
@@ -296,6 +313,15 @@ mod tests {
         assert_eq!(
             created(&occurrences, 0, 1.5).await,
             ["Pulled 1", "Pulled 1"]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_writes_lose_no_more_events_in_an_outage() {
+        let occurrences = [("a", "Pulled"), ("b", "Pulled"), ("c", "Pulled")];
+        assert_eq!(
+            created(&occurrences, 200, 220.0).await,
+            ["dropped: unavailable", "Pulled 1", "Pulled 1"]
         );
     }
 }
