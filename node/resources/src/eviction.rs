@@ -2,11 +2,12 @@
 //! of storage (docs/eviction.md).
 //!
 //! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the answer to a
-//! memory leak. `rules`, `trend`, `growth`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure` and `notifier` read
-//! the kernel.
+//! memory leak. `rules`, `trend`, `growth`, `cleanups`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure`
+//! and `notifier` read the kernel.
 //!
 //! Upstream: `pkg/kubelet/eviction`.
 
+mod cleanups;
 mod evict;
 mod growth;
 mod limits;

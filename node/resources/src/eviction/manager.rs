@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/eviction/eviction_manager.go`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::cleanups::{self, Cleanup, Cleanups};
 use super::evict::{Eviction, Evictor, HARD_GRACE_PERIOD};
 use super::growth::Growth;
 use super::measure::Storage;
@@ -53,8 +54,8 @@ struct Loop {
     /// The free bytes of the node's disk at the last look.
     disk_free: u64,
     collection: Option<JoinHandle<()>>,
-    /// The uids of evicted pods whose cleanup could not be awaited. They are not chosen again during this shortage.
-    not_awaited: BTreeSet<String>,
+    /// The evicted pods whose cleanup could not be awaited. They are not chosen again during this shortage.
+    not_awaited: Cleanups,
 }
 
 impl Manager {
@@ -70,7 +71,7 @@ impl Manager {
             gave_up: BTreeMap::new(),
             disk_free: 0,
             collection: None,
-            not_awaited: BTreeSet::new(),
+            not_awaited: Cleanups::new(),
         };
         let notifier = match pressure {
             Pressure::Memory => this.notifier().await,
@@ -159,6 +160,7 @@ impl Loop {
         deps.recorder
             .node(node, true, "EvictionThresholdMet", message);
         if self.pressure == Pressure::Disk {
+            self.await_cleanups(signal).await;
             // Images can be pulled again, so they go first.
             self.collect_garbage(signal).await;
             if self.remove_kept_volumes(signal).await {
@@ -169,6 +171,18 @@ impl Loop {
             if self.rules.shortage_of(signal).is_some() {
                 self.gave_up.insert(signal, Instant::now());
             }
+            sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// Waits as long as the pods that are already evicted will together free enough.
+    async fn await_cleanups(&mut self, signal: Signal) {
+        let pods = self.manager.evictor.pods.clone();
+        let is_running = |uid: &str| pods.reclaimed(uid).now_or_never().is_none();
+        while !self.not_awaited.is_empty()
+            && let Some(shortage) = self.recheck(signal)
+            && cleanups::will_end(&self.not_awaited, &shortage, Instant::now(), is_running)
+        {
             sleep(MIN_INTERVAL).await;
         }
     }
@@ -255,7 +269,7 @@ impl Loop {
     async fn storage(&self) -> Option<Vec<Storage>> {
         let evictor = &self.manager.evictor;
         let mut pods = evictor.candidates();
-        pods.retain(|pod| !self.not_awaited.contains(spec::uid(pod)));
+        pods.retain(|pod| !self.not_awaited.contains_key(spec::uid(pod)));
         measure::storage(&evictor.deps, pods).await
     }
 
@@ -334,7 +348,12 @@ impl Loop {
                 break;
             }
             if self.pods_fill_disk(signal, &mut growth, Some(victim)).await {
-                self.not_awaited.insert(spec::uid(pod).to_owned());
+                let cleanup = Cleanup {
+                    signal,
+                    used: victim.used,
+                    deadline: started + CLEANUP_TIMEOUT,
+                };
+                self.not_awaited.insert(spec::uid(pod).to_owned(), cleanup);
                 return;
             }
             sleep(self.rules.interval().latest.min(4 * MIN_INTERVAL)).await;

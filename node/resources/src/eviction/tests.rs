@@ -326,3 +326,34 @@ fn only_pods_that_are_about_to_fill_the_disk_end_a_wait() {
         assert_eq!(found, expected, "{usage:?}, {free} MiB free");
     }
 }
+
+#[test]
+fn evicted_pods_count_together_until_they_are_cleaned_up_or_stuck() {
+    let now = Instant::now();
+    let deadline = now + Duration::from_secs(30);
+    let cleanup = || cleanups::Cleanup {
+        signal: Signal::NodeFs,
+        used: 30,
+        deadline,
+    };
+    let all = cleanups::Cleanups::from(["a", "b"].map(|uid| (uid.to_owned(), cleanup())));
+    for (signal, available, at, running, expected) in [
+        (Signal::NodeFs, 150, now, "ab", true),
+        (Signal::NodeFs, 130, now, "ab", false),
+        (Signal::NodeFs, 150, now, "b", false),
+        (Signal::NodeFs, 150, deadline, "ab", false),
+        (Signal::ImageFs, 150, now, "ab", false),
+        // A minimum reclaim keeps a shortage above its threshold.
+        (Signal::NodeFs, 210, now, "", false),
+    ] {
+        let shortage = Shortage {
+            signal,
+            kind: Kind::Hard,
+            threshold: 200,
+            available,
+            is_urgent: true,
+        };
+        let found = cleanups::will_end(&all, &shortage, at, |uid| running.contains(uid));
+        assert_eq!(found, expected, "{available} free, {running:?} running");
+    }
+}

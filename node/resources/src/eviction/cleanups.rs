@@ -1,0 +1,33 @@
+//! The evicted pods whose cleanup could not be awaited, and what they will still free. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use node_core::thresholds::Signal;
+
+use super::rules::Shortage;
+
+#[derive(Debug)]
+pub(super) struct Cleanup {
+    pub(super) signal: Signal,
+    pub(super) used: u64,
+    /// From then on it counts as stuck.
+    pub(super) deadline: Instant,
+}
+
+/// By the pods' uids.
+pub(super) type Cleanups = BTreeMap<String, Cleanup>;
+
+/// Whether the cleanups that are still running will end the shortage.
+pub(super) fn will_end(
+    cleanups: &Cleanups,
+    shortage: &Shortage,
+    now: Instant,
+    is_running: impl Fn(&str) -> bool,
+) -> bool {
+    let running = cleanups.iter().filter(|(uid, one)| {
+        one.signal == shortage.signal && now < one.deadline && is_running(uid)
+    });
+    let pending: u64 = running.map(|(_, one)| one.used).sum();
+    pending > 0 && shortage.available.saturating_add(pending) >= shortage.threshold
+}
