@@ -41,15 +41,14 @@ pub(super) fn endpoints(
     here: NodeTopology<'_>,
 ) -> PortEndpoints {
     let all = find(state, service, port, here.family);
-    let is_ready = |e: &Endpoint| e.ready || service.publish_not_ready;
     let is_ending = |e: &Endpoint| e.serving && e.terminating;
-    let near = near(all.iter().map(|(_, e)| *e).filter(|e| is_ready(e)), here);
+    let near = near(all.iter().map(|(_, e)| *e).filter(|e| e.ready), here);
     let pick = |accept: &dyn Fn(&Endpoint) -> bool| -> Vec<SocketAddr> {
         let accepted = all.iter().filter(|(_, endpoint)| accept(endpoint));
         compact(accepted.map(|(address, _)| *address))
     };
     let usable = |accept: &dyn Fn(&Endpoint) -> bool, ready: &dyn Fn(&Endpoint) -> bool| {
-        let ready = pick(&|e| accept(e) && is_ready(e) && ready(e));
+        let ready = pick(&|e| accept(e) && e.ready && ready(e));
         match ready.is_empty() {
             false => ready,
             true => pick(&|e| accept(e) && is_ending(e)),
@@ -58,7 +57,7 @@ pub(super) fn endpoints(
     PortEndpoints {
         cluster: usable(&|_| true, &|e| near.includes(e, here)),
         local: usable(&|e| e.node.as_deref() == Some(here.node), &|_| true),
-        serving: pick(&|e| is_ready(e) || e.serving),
+        serving: pick(&|e| e.ready || e.serving),
     }
 }
 

@@ -370,7 +370,7 @@ fn endpoint(endpoint: &ApiEndpoint) -> Option<Endpoint> {
     Some(Endpoint {
         address: endpoint.addresses.first()?.parse().ok()?,
         ready,
-        serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
+        serving: conditions.and_then(|c| c.serving).unwrap_or(true),
         terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),
         hostname: endpoint
             .hostname

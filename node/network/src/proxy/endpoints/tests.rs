@@ -82,12 +82,13 @@ fn ready_endpoints_come_before_terminating_ones() {
         &["10.42.0.1"],
     );
     check(web(), &[("10.42.0.1", "a", false, false, true)], &[], &[]);
+    // That field is for whoever writes the slices.
     let unready = json!({"clusterIP": "10.43.0.5", "publishNotReadyAddresses": true, "ports": [{"port": 80}]});
     check(
         unready,
         &[("10.42.0.1", "a", false, false, false)],
-        &["10.42.0.1"],
-        &["10.42.0.1"],
+        &[],
+        &[],
     );
 }
 

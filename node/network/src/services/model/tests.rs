@@ -48,3 +48,11 @@ fn headless_and_external_names_have_no_address() {
     }));
     assert_eq!(external.external_name.as_deref(), Some("example.org"));
 }
+
+#[test]
+fn a_terminating_endpoint_serves_unless_it_says_otherwise() {
+    let given =
+        json!({"addresses": ["10.42.0.1"], "conditions": {"ready": false, "terminating": true}});
+    let found = endpoint(&serde_json::from_value(given).expect("an endpoint")).expect("complete");
+    assert!(found.serving && !found.ready);
+}
