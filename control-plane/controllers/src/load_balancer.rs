@@ -280,8 +280,11 @@ impl LoadBalancers {
             .iter()
             .any(|node| migration::is_selected_for_k3s(node));
         for ((service, request), result) in services.iter().zip(requests).zip(results) {
-            let ignored =
+            let mut ignored =
                 migration::ignored(service, !request.requested.is_empty(), has_selected_nodes);
+            if let Ok(assigned) = result {
+                ignored.extend(migration::unmet(service, &assigned.addresses));
+            }
             let unserved = result
                 .iter()
                 .flat_map(|assigned| assigned.ports.values().flatten())

@@ -67,12 +67,21 @@ pub(super) struct Assignment {
     pub ports: BTreeMap<Port, Option<Unassigned>>,
 }
 
+impl Assignment {
+    /// Each pool address may be shared with other Services.
+    fn places(&self) -> Vec<Place> {
+        match self.place {
+            Place::Pool(_) => self.addresses.iter().copied().map(Place::Pool).collect(),
+            place => vec![place],
+        }
+    }
+}
+
 /// Where Services compete for ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     AllNodes,
     Node(IpAddr),
-    /// By the first of a Service's addresses.
     Pool(IpAddr),
 }
 
@@ -134,7 +143,11 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
         (
             !request.is_incumbent(),
             request.requested.is_empty(),
+            // A Service that requests a further address keeps the one that it has.
+            !request.current.iter().any(|a| request.asks_for(*a)),
             !request.families.iter().all(has_family),
+            // Of two that share an address, the one that changes to a local policy must leave.
+            request.is_incumbent() && request.local_nodes.is_some(),
         )
     });
     let mut taken = Taken {
@@ -158,6 +171,12 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
 }
 
 impl Request {
+    fn asks_for(&self, address: IpAddr) -> bool {
+        self.requested
+            .iter()
+            .any(|text| text.parse() == Ok(address))
+    }
+
     fn is_incumbent(&self) -> bool {
         let has = |text: &String| {
             text.parse()
@@ -195,7 +214,7 @@ impl<'a> Taken<'a> {
         match request
             .ports
             .iter()
-            .find_map(|port| self.conflict(request, port, assignment.place))
+            .find_map(|port| self.conflict(request, port, &assignment))
         {
             Some(error) => Err(error),
             None => Ok(self.take(request, request.ports.iter(), assignment)),
@@ -213,19 +232,25 @@ impl<'a> Taken<'a> {
             self.pool.entry(*address).or_default().push(request);
         }
         for port in ports {
-            let conflict = self.conflict(request, port, to.place);
+            let conflict = self.conflict(request, port, &to);
             if conflict.is_none() {
                 self.ports
                     .entry(port)
                     .or_default()
-                    .push((request, to.place));
+                    .extend(to.places().into_iter().map(|place| (request, place)));
             }
             to.ports.insert(port.clone(), conflict);
         }
         to
     }
 
-    fn conflict(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
+    fn conflict(&self, request: &Request, port: &Port, to: &Assignment) -> Option<Unassigned> {
+        to.places()
+            .into_iter()
+            .find_map(|place| self.conflict_at(request, port, place))
+    }
+
+    fn conflict_at(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
         let mut users = self.ports.get(port).into_iter().flatten();
         let user = users.find(|(other, at)| {
             at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f))
@@ -345,7 +370,7 @@ impl<'a> Taken<'a> {
             let is_anywhere = other.local_nodes.is_none() && request.local_nodes.is_none();
             let has_same_pods = !request.selector.is_empty() && other.selector == request.selector;
             other.namespace == request.namespace
-                && other.requested == request.requested
+                && other.asks_for(address)
                 && (is_anywhere || has_same_pods)
         };
         !self.supply.in_use.contains(&address)

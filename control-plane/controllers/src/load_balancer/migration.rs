@@ -93,3 +93,50 @@ pub(super) fn ignored(
         });
     unused.chain(labels).collect()
 }
+
+/// A message for each request that MetalLB would refuse, and that these addresses meet only in part.
+pub(super) fn unmet(service: &Service, addresses: &[IpAddr]) -> Vec<String> {
+    let Some(spec) = &service.spec else {
+        return Vec::new();
+    };
+    let mut messages = Vec::new();
+    if spec.load_balancer_ip.iter().any(|ip| !ip.is_empty())
+        && metallb(service, "loadBalancerIPs").is_some()
+    {
+        messages.push(
+            "MetalLB's annotation loadBalancerIPs is ignored: spec.loadBalancerIP is set too",
+        );
+    }
+    let has_both = addresses.iter().any(IpAddr::is_ipv4) && addresses.iter().any(IpAddr::is_ipv6);
+    if spec.ip_family_policy.as_deref() == Some("RequireDualStack") && !has_both {
+        messages.push("spec.ipFamilyPolicy is RequireDualStack, but the load balancer has an address of only one family for the Service");
+    }
+    messages.into_iter().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_met_in_part_is_reported() {
+        let addresses = ["10.0.1.1", "fd01::1"].map(|text| text.parse::<IpAddr>().unwrap());
+        let metadata = json!({"annotations": {"metallb.io/loadBalancerIPs": "10.0.1.1"}});
+        for (spec, families, expected) in [
+            (json!({"ipFamilyPolicy": "RequireDualStack"}), 1, 1),
+            (json!({"ipFamilyPolicy": "RequireDualStack"}), 2, 0),
+            (json!({"ipFamilyPolicy": "PreferDualStack"}), 1, 0),
+            (json!({"loadBalancerIP": "10.0.1.2"}), 1, 1),
+        ] {
+            let service =
+                serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+            assert_eq!(
+                unmet(&service, &addresses[..families]).len(),
+                expected,
+                "{spec}"
+            );
+        }
+    }
+}

@@ -132,6 +132,39 @@ fn an_address_is_shared_only_by_consent() {
 }
 
 #[test]
+fn sharing_goes_by_each_address_in_any_spelling() {
+    check(
+        true,
+        &[
+            ("80 dual want=10.0.1.1 want=fd01::a", "10.0.1.1 fd01::a"),
+            ("81 dual want=FD01:0::A want=10.0.1.1", "10.0.1.1 fd01::a"),
+            ("82 want=10.0.1.1", "10.0.1.1"),
+            ("81 want=10.0.1.1", "AddressUnavailable"),
+            ("80 dual want=10.0.1.3 want=fd01::a", "AddressUnavailable"),
+        ],
+    );
+}
+
+#[test]
+fn an_edit_gives_no_address_to_an_older_service() {
+    check(
+        true,
+        &[
+            ("80 want=10.0.1.1 ns=other", "AddressUnavailable"),
+            (
+                "80 dual has=10.0.1.1 want=10.0.1.1 want=fd01::a",
+                "10.0.1.1 fd01::a",
+            ),
+            (
+                "80 has=10.0.1.3 want=10.0.1.3 local=a",
+                "AddressUnavailable",
+            ),
+            ("81 has=10.0.1.3 want=10.0.1.3", "10.0.1.3"),
+        ],
+    );
+}
+
+#[test]
 fn an_external_address_hides_private_ones_that_no_proxy_needs() {
     let mut supply = supply(false);
     let node = supply.nodes.get_mut("a").unwrap();
