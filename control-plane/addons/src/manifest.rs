@@ -166,8 +166,18 @@ fn first_line(error: impl fmt::Display) -> String {
 }
 
 fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<(), ManifestError> {
-    if value.kind().ends_with("List") && value["items"].is_array() {
+    if let Some(kind) = value.kind().strip_suffix("List").map(str::to_owned)
+        && matches!(value.get("items"), Some(Value::Array(_) | Value::Null))
+    {
+        let api_version = value.api_version().to_owned();
         value = value["items"].take();
+        // The items of a list from the API, such as a SecretList, do not repeat their type.
+        for item in value.as_array_mut().into_iter().flatten() {
+            if item.is_object() && item.kind().is_empty() && item.api_version().is_empty() {
+                item["kind"] = kind.as_str().into();
+                item["apiVersion"] = api_version.as_str().into();
+            }
+        }
     }
     match value {
         Value::Null => Ok(()),
@@ -223,6 +233,8 @@ mod tests {
             format!("[{JSON}, {JSON}]"),
             format!("--- {JSON}\n---\nnull\n---\n{YAML}"),
             format!("kind: List\nitems:\n- {JSON}\n- {JSON}"),
+            format!("apiVersion: v1\nkind: SecretList\nitems:\n- metadata: {{name: a}}\n- {JSON}"),
+            format!("{YAML}---\nkind: List\nitems:\n---\n{YAML}"),
         ] {
             assert_eq!(
                 Manifest::parse(&text).unwrap().digest,
