@@ -8,19 +8,24 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use x509_parser::pem::Pem;
 
+use crate::TokenKeys;
+
 /// So many bytes make the 64 characters of a line of PEM.
 const BYTES_PER_LINE: usize = 48;
 
-/// Each key of the file, in a PEM form that [`TokenKeys`](crate::TokenKeys) reads. The public keys of certificates come last.
-/// Other blocks are skipped.
+/// Each key of the file, in a PEM form that [`TokenKeys`] reads. Private keys come first, and the public keys of certificates last.
+/// Other blocks are skipped, as are certificates with other types of keys, which a chain may hold.
 pub fn keys_in_pem(text: &str) -> Vec<String> {
     let lines = Vec::from_iter(text.lines().map(str::trim)).join("\n");
-    let blocks = Vec::from_iter(Pem::iter_from_buffer(lines.as_bytes()).flatten());
+    let mut blocks = Vec::from_iter(Pem::iter_from_buffer(lines.as_bytes()).flatten());
+    blocks.sort_by_key(|block| !block.label.ends_with("PRIVATE KEY"));
     let keys = blocks.iter().filter(|block| block.label.ends_with(" KEY"));
     let keys =
         keys.map(|key| sec1_as_pkcs8(key).unwrap_or_else(|| encode(&key.label, &key.contents)));
     let certificates = blocks.iter().filter_map(|block| block.parse_x509().ok());
-    keys.chain(certificates.map(|certificate| encode("PUBLIC KEY", certificate.public_key().raw)))
+    let certified =
+        certificates.map(|certificate| encode("PUBLIC KEY", certificate.public_key().raw));
+    keys.chain(certified.filter(|key| TokenKeys::from_pems(&[key]).is_ok()))
         .collect()
 }
 
@@ -50,7 +55,6 @@ fn encode(label: &str, der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TokenKeys;
 
     #[test]
     fn each_form_of_a_key_verifies_its_tokens() {
@@ -63,5 +67,17 @@ mod tests {
         for form in [made.cert.pem(), key.public_key_pem(), key.serialize_pem()] {
             assert!(read(&form).has_signed(&token), "{form}");
         }
+    }
+
+    #[test]
+    fn other_blocks_do_not_hide_the_signing_key() {
+        let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
+        let certificate = rcgen::CertificateParams::default()
+            .self_signed(&other)
+            .expect("a certificate");
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let text = [certificate.pem(), key.public_key_pem(), key.serialize_pem()].concat();
+        let keys = TokenKeys::from_pems(&keys_in_pem(&text)).expect("usable");
+        assert!(keys.sign(&serde_json::json!({})).is_ok());
     }
 }

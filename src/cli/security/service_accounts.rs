@@ -81,7 +81,11 @@ fn keys(files: &[PathBuf], most: usize) -> Result<Option<TokenKeys>> {
     for file in files {
         let (text, before) = (config_files::read(file)?, pems.len());
         pems.extend(pki::keys_in_pem(&text).into_iter().take(most));
-        ensure!(pems.len() > before, "{} has no key in PEM", file.display());
+        ensure!(
+            pems.len() > before,
+            "{} has no key in PEM of the types RSA or P-256",
+            file.display()
+        );
     }
     let keys = (!pems.is_empty())
         .then(|| TokenKeys::from_pems(&pems))
