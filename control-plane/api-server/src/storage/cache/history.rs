@@ -18,6 +18,8 @@ const BYTES_PER_OBJECT: usize = 256;
 const EVENTS_RETAINED: usize = 128;
 /// How far beyond the limit of bytes these may go. Objects of a megabyte would otherwise take hundreds for each kind.
 const RETAINED_BYTES: usize = 4 << 20;
+/// Bytes that they may hold after a compaction, which a quiet kind keeps for good.
+const COMPACTED_BYTES: usize = 256 << 10;
 
 /// Recent changes, oldest first.
 #[derive(Debug)]
@@ -56,7 +58,11 @@ impl History {
     /// Forgets changes up to `revision`. A kind without `objects` retains none of them: its CRD may be gone for good.
     pub fn compact(&mut self, revision: Revision, objects: usize) {
         let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
-        self.trim(retained, |history| history.events[0].revision <= revision);
+        let is_old = |history: &Self| history.events[0].revision <= revision;
+        self.trim(retained, is_old);
+        self.trim(0, |history| {
+            is_old(history) && history.bytes > COMPACTED_BYTES
+        });
         self.events.shrink_to_fit();
     }
 
