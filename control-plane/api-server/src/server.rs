@@ -32,13 +32,13 @@ use crate::handlers::Core;
 use crate::handlers::resource_metrics::Scraper;
 use crate::loopback::Loopback;
 use crate::loopback::host::ExtensionHost;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, remove_resources};
 use crate::registry::crd::Crds;
 use crate::registry::reader::CacheReader;
 use crate::registry::snapshot::{Registry, RegistrySnapshot};
 use crate::registry::{Resource, snapshot};
 use crate::server::config::{Config, Inside};
-use crate::storage::cache::{Caches, FeedError};
+use crate::storage::cache::{Caches, FeedError, custom_prefix};
 use crate::storage::encryption::{EncryptedStore, EncryptionError};
 use crate::storage::event_ttl::EventLeases;
 use crate::storage::store::{Store, StoreError};
@@ -323,7 +323,9 @@ fn maintain(core: &Arc<Core>, tasks: &TaskTracker) {
     let (caches, stop) = (core.caches.clone(), core.stop.clone());
     let check = core.health.check("compaction", TASK_FIX);
     tasks.spawn(check.keep_running(stop.clone(), move || {
-        compaction::run(caches.clone(), stop.clone())
+        compaction::run(caches.clone(), stop.clone(), |removed| {
+            remove_resources(|group, plural| removed.contains(&custom_prefix(group, plural)));
+        })
     }));
     // They pass: the start has just read from the store.
     readiness::quorum_check(&core.health).pass();

@@ -2,7 +2,7 @@
 
 use std::hash::BuildHasher;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use foldhash::fast::RandomState;
 
@@ -10,20 +10,36 @@ use crate::values::Value;
 use crate::{Collector, Component, Counter, Gauge, Histogram, Page};
 
 /// Further label values share one series, whose labels are all [`OVERFLOW`].
-const MAX_SERIES: usize = 20_000;
-const OVERFLOW: &str = "other";
+pub(crate) const MAX_SERIES: usize = 20_000;
+pub(crate) const OVERFLOW: &str = "other";
 
 pub type CounterVec<const N: usize> = Family<Counter, N>;
 pub type GaugeVec<const N: usize> = Family<Gauge, N>;
 pub type HistogramVec<const N: usize> = Family<Histogram, N>;
 
+/// What all series of a metric share.
+pub(crate) struct Description<const N: usize> {
+    pub component: Component,
+    pub name: &'static str,
+    pub help: &'static str,
+    pub labels: [&'static str; N],
+    pub buckets: &'static [f64],
+}
+
+impl<const N: usize> Description<N> {
+    pub fn write<V: Value>(&self, page: &mut Page, mut series: Vec<([&str; N], &V)>) {
+        series.sort_unstable_by_key(|(labels, _)| *labels);
+        page.family(self.name, V::KIND, self.help);
+        for (labels, value) in series {
+            let labels: [_; N] = std::array::from_fn(|i| (self.labels[i], labels[i]));
+            value.write(page, self.name, &labels);
+        }
+    }
+}
+
 /// A metric with `N` labels. [`Component`] makes it.
 pub struct Family<V, const N: usize> {
-    component: Component,
-    name: &'static str,
-    help: &'static str,
-    labels: [&'static str; N],
-    buckets: &'static [f64],
+    description: Description<N>,
     registered: OnceLock<(RandomState, Collector)>,
     root: Slot<V, N>,
     len: AtomicUsize,
@@ -34,7 +50,6 @@ type Slot<V, const N: usize> = OnceLock<Box<Series<V, N>>>;
 struct Series<V, const N: usize> {
     hash: u64,
     labels: [Box<str>; N],
-    is_removed: AtomicBool,
     value: V,
     /// By the next two bits of the hash.
     children: [Slot<V, N>; 4],
@@ -55,11 +70,13 @@ impl<V: Value, const N: usize> Family<V, N> {
         buckets: &'static [f64],
     ) -> Self {
         Self {
-            component,
-            name,
-            help,
-            labels,
-            buckets,
+            description: Description {
+                component,
+                name,
+                help,
+                labels,
+                buckets,
+            },
             registered: OnceLock::new(),
             root: OnceLock::new(),
             len: AtomicUsize::new(0),
@@ -69,7 +86,8 @@ impl<V: Value, const N: usize> Family<V, N> {
     /// The series with these label values, which is shown from now on. The hottest paths keep the result.
     pub fn with(&'static self, labels: [&str; N]) -> &'static V {
         let (hasher, _) = self.registered.get_or_init(|| {
-            let collector = self.component.collect(move |page| self.write(page));
+            let write = move |page: &mut Page| self.description.write(page, self.series());
+            let collector = self.description.component.collect(write);
             (RandomState::default(), collector)
         });
         let hash = hasher.hash_one(labels);
@@ -81,22 +99,10 @@ impl<V: Value, const N: usize> Family<V, N> {
             }
             let series = slot.get_or_init(|| self.new_series(hash, labels));
             if series.hash == hash && series.labels() == labels {
-                if series.is_removed.load(Relaxed) {
-                    series.is_removed.store(false, Relaxed);
-                }
                 return &series.value;
             }
             slot = &series.children[(path & 3) as usize];
             path = path.rotate_right(2);
-        }
-    }
-
-    /// Takes the series that `keep` rejects off the page, until [`Self::with`] names them again.
-    pub fn retain(&self, keep: impl Fn([&str; N]) -> bool) {
-        for series in self.shown() {
-            if !keep(series.labels()) {
-                series.is_removed.store(true, Relaxed);
-            }
         }
     }
 
@@ -105,32 +111,19 @@ impl<V: Value, const N: usize> Family<V, N> {
         Box::new(Series {
             hash,
             labels: labels.map(Box::from),
-            is_removed: AtomicBool::new(false),
-            value: V::new(self.buckets),
+            value: V::new(self.description.buckets),
             children: Default::default(),
         })
     }
 
-    fn shown(&self) -> Vec<&Series<V, N>> {
+    fn series(&self) -> Vec<([&str; N], &V)> {
         let (mut found, mut slots) = (Vec::new(), vec![&self.root]);
         while let Some(slot) = slots.pop() {
             let Some(series) = slot.get() else { continue };
             slots.extend(&series.children);
-            if !series.is_removed.load(Relaxed) {
-                found.push(&**series);
-            }
+            found.push((series.labels(), &series.value));
         }
         found
-    }
-
-    fn write(&self, page: &mut Page) {
-        let mut all = self.shown();
-        all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
-        page.family(self.name, V::KIND, self.help);
-        for series in all {
-            let labels: [_; N] = std::array::from_fn(|i| (self.labels[i], &*series.labels[i]));
-            series.value.write(page, self.name, &labels);
-        }
     }
 }
 
@@ -154,10 +147,10 @@ mod tests {
                     .spawn(|| (0..2 * MAX_SERIES).for_each(|n| CALLS.with([&n.to_string()]).inc()));
             }
         });
-        let all = CALLS.shown();
+        let all = CALLS.series();
         assert!(all.len() <= MAX_SERIES + THREADS);
         assert_eq!(CALLS.with(["7"]).get(), THREADS as u64);
-        let sum: u64 = all.iter().map(|series| series.value.get()).sum();
+        let sum: u64 = all.iter().map(|(_, value)| value.get()).sum();
         assert_eq!(sum, (THREADS * 2 * MAX_SERIES) as u64);
     }
 
@@ -179,15 +172,12 @@ s_count{a="x"} 3
     }
 
     #[test]
-    fn removed_series_and_dropped_collectors_leave_the_page() {
+    fn dropped_guards_and_collectors_leave_the_page() {
         static OPEN: GaugeVec<1> = Component::Scheduler.gauge("open", "Open", ["a"]);
         let guard = OPEN.with(["x"]).track();
         let collector = Component::Scheduler.collect(|page| page.series("more", &[], 2.0, None));
         assert!(text(Component::Scheduler).ends_with("open{a=\"x\"} 1\nmore 2\n"));
         drop((guard, collector));
-        OPEN.retain(|[a]| a != "x");
-        assert!(text(Component::Scheduler).ends_with("gauge\n"));
-        OPEN.with(["x"]);
         assert!(text(Component::Scheduler).ends_with("open{a=\"x\"} 0\n"));
     }
 }

@@ -12,7 +12,8 @@
 //! assert!(Scheduler.page().finish().contains("attempts_total{result=\"scheduled\"} 1\n"));
 //! ```
 //!
-//! Series are never freed. Those of objects that come and go are written at each scrape instead: see [`Component::collect`].
+//! Such series are never freed. Those of objects that come and go are [`Removable`], or are written at each scrape: see
+//! [`Component::collect`].
 //!
 //! Upstream: `staging/src/k8s.io/component-base/metrics`.
 
@@ -20,6 +21,7 @@ mod component;
 mod family;
 mod page;
 mod process;
+mod removable;
 mod slis;
 mod values;
 mod workqueue;
@@ -28,6 +30,7 @@ pub use component::{Collector, Component};
 pub use family::{CounterVec, Family, GaugeVec, HistogramVec};
 pub use page::{CONTENT_TYPE, Kind, Page};
 pub use process::{count_panic, panics};
+pub use removable::Removable;
 pub use slis::HealthChecks;
 pub use values::{Counter, DEFAULT_BUCKETS, Gauge, GaugeGuard, Histogram, exponential_buckets};
 pub use workqueue::{QueueMetrics, Queued, Working};

@@ -1,5 +1,6 @@
 //! Counters, gauges and histograms, made of atomic numbers.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -82,16 +83,23 @@ impl Gauge {
 
     /// Adds one until the result is dropped.
     pub fn track(&'static self) -> GaugeGuard {
-        self.add(1.0);
-        GaugeGuard(self)
+        GaugeGuard::new(self)
     }
 }
 
 #[derive(Debug)]
 #[must_use]
-pub struct GaugeGuard(&'static Gauge);
+pub struct GaugeGuard<G: Deref<Target = Gauge> = &'static Gauge>(G);
 
-impl Drop for GaugeGuard {
+impl<G: Deref<Target = Gauge>> GaugeGuard<G> {
+    /// Adds one until it is dropped.
+    pub fn new(gauge: G) -> Self {
+        gauge.add(1.0);
+        Self(gauge)
+    }
+}
+
+impl<G: Deref<Target = Gauge>> Drop for GaugeGuard<G> {
     fn drop(&mut self) {
         self.0.add(-1.0);
     }

@@ -3,18 +3,22 @@
 use std::collections::HashSet;
 
 use component_metrics::Component::ApiServer;
-use component_metrics::{CounterVec, GaugeVec};
+use component_metrics::{Counter, Gauge, Removable};
 use parking_lot::Mutex;
 
-static UNAVAILABLE: GaugeVec<1> = ApiServer.gauge(
+static UNAVAILABLE: Removable<Gauge, 1> = Removable::new(
+    ApiServer,
     "aggregator_unavailable_apiservice",
     "Whether an APIService is not available",
     ["name"],
+    &[],
 );
-static OUTAGES: CounterVec<2> = ApiServer.counter(
+static OUTAGES: Removable<Counter, 2> = Removable::new(
+    ApiServer,
     "aggregator_unavailable_apiservice_total",
     "How often an APIService became unavailable, by the reason",
     ["name", "reason"],
+    &[],
 );
 
 /// Remembers which APIServices are available: a new one that is not available yet has had no outage.
@@ -37,6 +41,7 @@ impl AggregatorMetrics {
     pub fn forget(&self, name: &str) {
         self.0.lock().remove(name);
         UNAVAILABLE.retain(|[other]| other != name);
+        OUTAGES.retain(|[other, _]| other != name);
     }
 }
 

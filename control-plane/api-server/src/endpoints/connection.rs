@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use component_metrics::GaugeGuard;
+use component_metrics::{Gauge, GaugeGuard};
 use flow_control::StreamSeat;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -15,7 +15,7 @@ pub(crate) struct ConnectionGuard(Arc<Permits>);
 struct Permits {
     _slot: OwnedSemaphorePermit,
     taken_over: OnceLock<StreamSeat>,
-    counted: OnceLock<GaugeGuard>,
+    counted: OnceLock<GaugeGuard<Arc<Gauge>>>,
 }
 
 impl ConnectionGuard {
@@ -28,7 +28,7 @@ impl ConnectionGuard {
     }
 
     /// Counts the connection as a long-running request from now on.
-    pub fn count(&self, open: GaugeGuard) {
+    pub fn count(&self, open: GaugeGuard<Arc<Gauge>>) {
         let _ = self.0.counted.set(open);
     }
 

@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use api_machinery::Status;
 use auth::{RequestInfo, query_pairs};
 use component_metrics::Component::ApiServer;
-use component_metrics::{
-    CounterVec, GaugeGuard, GaugeVec, Histogram, HistogramVec, exponential_buckets,
-};
+use component_metrics::{Counter, Gauge, GaugeGuard, Histogram, Removable, exponential_buckets};
 use futures::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, StatusCode};
@@ -33,40 +31,50 @@ const PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 #[rustfmt::skip]
 const LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
 
-static REQUESTS: CounterVec<9> = ApiServer.counter(
+static REQUESTS: Removable<Counter, 9> = Removable::new(
+    ApiServer,
     "apiserver_request_total",
     "Requests",
     and(LABELS, &["dry_run", "code"]),
+    &[],
 );
-static TERMINATIONS: CounterVec<8> = ApiServer.counter(
+static TERMINATIONS: Removable<Counter, 8> = Removable::new(
+    ApiServer,
     "apiserver_request_terminations_total",
     "Requests that were rejected for load, or that timed out",
     and(LABELS, &["code"]),
+    &[],
 );
-static DURATIONS: HistogramVec<8> = ApiServer.histogram(
+static DURATIONS: Removable<Histogram, 8> = Removable::new(
+    ApiServer,
     "apiserver_request_duration_seconds",
     "Time until the response begins",
     and(LABELS, &["dry_run"]),
     &SECONDS,
 );
-static SLI_DURATIONS: HistogramVec<7> = ApiServer.histogram(
+static SLI_DURATIONS: Removable<Histogram, 7> = Removable::new(
+    ApiServer,
     "apiserver_request_sli_duration_seconds",
     "Time until the response begins, without webhooks and the wait for a seat",
     LABELS,
     SECONDS.split_at(2).1,
 );
-static SIZES: HistogramVec<7> = ApiServer.histogram(
+static SIZES: Removable<Histogram, 7> = Removable::new(
+    ApiServer,
     "apiserver_response_sizes",
     "Bytes of responses to reads, before compression",
     LABELS,
     &exponential_buckets::<7>(1000.0, 10.0),
 );
-static LONG_RUNNING: GaugeVec<7> = ApiServer.gauge(
+static LONG_RUNNING: Removable<Gauge, 7> = Removable::new(
+    ApiServer,
     "apiserver_longrunning_requests",
     "Watches and other streams that are open",
     LABELS,
+    &[],
 );
-static DEPRECATED: GaugeVec<5> = ApiServer.gauge(
+static DEPRECATED: Removable<Gauge, 5> = Removable::new(
+    ApiServer,
     "apiserver_requested_deprecated_apis",
     "Deprecated APIs that were requested",
     [
@@ -76,6 +84,7 @@ static DEPRECATED: GaugeVec<5> = ApiServer.gauge(
         "subresource",
         "version",
     ],
+    &[],
 );
 
 /// Beyond so many series with the code 403, it names no resource: anybody can cause them, and must not use up the metric's limit.
@@ -91,15 +100,22 @@ pub(super) fn register() {
     }
 }
 
-/// Takes the series off the page whose group and resource are gone.
+/// Frees the series whose group and resource are gone.
 pub(crate) fn remove_resources(is_gone: impl Fn(&str, &str) -> bool) {
     let keep = |labels: &[&str]| !is_gone(labels[1], labels[2]);
-    REQUESTS.retain(|labels| keep(&labels));
+    REQUESTS.retain(|labels| {
+        let is_kept = keep(&labels);
+        if !is_kept && labels.last() == Some(&"403") {
+            FORBIDDEN_SERIES.fetch_sub(1, Relaxed);
+        }
+        is_kept
+    });
     TERMINATIONS.retain(|labels| keep(&labels));
     DURATIONS.retain(|labels| keep(&labels));
     SLI_DURATIONS.retain(|labels| keep(&labels));
     SIZES.retain(|labels| keep(&labels));
     LONG_RUNNING.retain(|labels| keep(&labels));
+    DEPRECATED.retain(|[group, _, plural, ..]| !is_gone(group, plural));
 }
 
 /// The labels that all share, and more.
@@ -213,7 +229,7 @@ impl RequestTimer {
         self.record_deprecation();
         if matches!(self.verb, "WATCH" | "CONNECT") {
             if let Ok(response) = outcome {
-                self.keep_while_open(response, LONG_RUNNING.with(labels).track());
+                self.keep_while_open(response, GaugeGuard::new(LONG_RUNNING.with(labels)));
             }
             return;
         }
@@ -240,7 +256,7 @@ impl RequestTimer {
         }
     }
 
-    fn keep_while_open(&self, response: &mut Response, open: GaugeGuard) {
+    fn keep_while_open(&self, response: &mut Response, open: GaugeGuard<Arc<Gauge>>) {
         if let (StatusCode::SWITCHING_PROTOCOLS, Some(connection)) =
             (response.status, &self.connection)
         {
@@ -258,7 +274,7 @@ impl RequestTimer {
 }
 
 /// Observes the size of a body; that of one in pieces when it ends.
-fn measure(body: &mut ResponseBody, sizes: &'static Histogram) {
+fn measure(body: &mut ResponseBody, sizes: Arc<Histogram>) {
     if let Some(bytes) = body.size_hint().exact() {
         return sizes.observe(bytes as f64);
     }

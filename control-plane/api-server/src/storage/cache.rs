@@ -21,7 +21,7 @@ mod watch;
 mod watcher;
 
 pub(crate) use event::{CacheEvent, EventType, line as event_line};
-pub(crate) use feed::{Caches, FeedError};
+pub(crate) use feed::{Caches, FeedError, custom_prefix};
 pub(crate) use kind_cache::{KindCache, Page, Selected};
 pub(crate) use object::{CachedObject, with_resource_version};
 pub(crate) use objects::Layout;

@@ -3,6 +3,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3/compact.go`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,12 @@ const CLEARINGS: u32 = 10;
 const HISTORY_CLEARINGS: usize = 3;
 
 /// Runs until `stop`. Several API servers may do so at once: compacting twice is harmless.
-pub(crate) async fn run(caches: Arc<Caches>, stop: CancellationToken) {
+/// `on_removed` gets the key prefixes of deleted CRDs when their caches are freed.
+pub(crate) async fn run(
+    caches: Arc<Caches>,
+    stop: CancellationToken,
+    on_removed: fn(&BTreeSet<String>),
+) {
     let mut last = caches.revision();
     let mut recent = [0; HISTORY_CLEARINGS];
     loop {
@@ -30,6 +36,10 @@ pub(crate) async fn run(caches: Arc<Caches>, stop: CancellationToken) {
             let old = std::mem::replace(&mut recent[0], caches.revision());
             recent.rotate_left(1);
             caches.all().iter().for_each(|cache| cache.compact(old));
+            let removed = caches.remove_unused();
+            if !removed.is_empty() {
+                on_removed(&removed);
+            }
         }
         if last > 0
             && let Err(error) = caches.compact(last).await

@@ -1,6 +1,6 @@
 //! `/metrics` and what is below it. The parameter `component` chooses the page of another part of the master.
 
-use api_machinery::{STORAGE_ROOT, Status};
+use api_machinery::Status;
 use auth::query_pairs;
 use component_metrics::{CONTENT_TYPE, Component, Kind, Page};
 use http::{HeaderValue, StatusCode};
@@ -10,6 +10,7 @@ use crate::endpoints::body::ResponseBody;
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::metrics::{features, remove_resources};
+use crate::storage::cache::custom_prefix;
 
 pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Status> {
     let mut page = Page::default();
@@ -43,7 +44,7 @@ fn is_deleted_crd(core: &Core, group: &str, plural: &str) -> bool {
     core.registry.preferred(group, plural).is_none()
         && core
             .caches
-            .by_prefix(&format!("{STORAGE_ROOT}/{group}/{plural}/"))
+            .by_prefix(&custom_prefix(group, plural))
             .is_some()
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Caches {
     kinds: RwLock<BTreeMap<String, Arc<KindCache>>>,
     /// The prefixes of built-in kinds.
     built_in: BTreeSet<String>,
-    /// Every change of any key after this revision was seen.
+    /// No key below a prefix without a cache has changed after this revision.
     loaded: AtomicU64,
     /// The same as `applied`, for readers that do not wait.
     revision: Arc<AtomicU64>,
@@ -127,6 +127,24 @@ impl Caches {
 
     pub fn all(&self) -> Vec<Arc<KindCache>> {
         self.kinds.read().values().cloned().collect()
+    }
+
+    /// Frees the caches that no CRD uses and that hold neither objects nor changes. Returns their prefixes.
+    pub fn remove_unused(&self) -> BTreeSet<String> {
+        let mut removed = BTreeSet::new();
+        self.kinds.write().retain(|prefix, cache| {
+            if self.built_in.contains(prefix) || Arc::strong_count(cache) > 1 {
+                return true;
+            }
+            let Some(since) = cache.empty_since() else {
+                return true;
+            };
+            self.loaded.fetch_max(since, Ordering::AcqRel);
+            cache.end_watches();
+            removed.insert(prefix.clone());
+            false
+        });
+        removed
     }
 
     /// Every change up to this revision is in the caches.
@@ -245,6 +263,8 @@ impl Caches {
             }
             other => (wanted, other?),
         };
+        // A cache that was still empty may have been removed meanwhile.
+        let _in_use: Vec<_> = loaded.keys().map(|prefix| self.at_prefix(prefix)).collect();
         for cache in self.all() {
             let objects = loaded.remove(&cache.prefix);
             cache.replace(objects.unwrap_or_else(|| Objects::new(cache.layout)), at);
@@ -346,6 +366,11 @@ impl Caches {
     }
 }
 
+/// The key prefix of a custom resource.
+pub(crate) fn custom_prefix(group: &str, plural: &str) -> String {
+    format!("{STORAGE_ROOT}/{group}/{plural}/")
+}
+
 /// Splits the key of a custom resource, `/registry/GROUP/PLURAL/…`, behind the plural. Only their groups have a dot.
 fn custom_resource(key: &str) -> Option<(&str, &str)> {
     let below = key.strip_prefix(STORAGE_ROOT)?.strip_prefix('/')?;
@@ -360,7 +385,7 @@ mod tests {
     use super::*;
     use crate::storage::memory::MemoryStore;
     use crate::storage::scope::Scope;
-    use crate::storage::store::{Op, Txn};
+    use crate::storage::store::{Entry, Op, Txn};
 
     #[test]
     fn keys_of_custom_resources_are_recognized_by_their_group() {
@@ -380,6 +405,42 @@ mod tests {
         ] {
             assert_eq!(custom_resource(key), expect, "{key}");
         }
+    }
+
+    #[test]
+    fn a_cache_is_removed_after_its_objects_its_changes_and_its_users() {
+        let caches = Caches::new(Arc::new(MemoryStore::default()), &KindTable::builtin());
+        let prefix = custom_prefix("example.com", "widgets");
+        let key = Bytes::from(format!("{prefix}a"));
+        let apply = |revision, current| {
+            caches.apply(vec![StoreEvent {
+                key: key.clone(),
+                revision,
+                current,
+                previous: None,
+            }]);
+        };
+        let entry = Entry {
+            key: key.clone(),
+            value: r#"{"metadata":{"name":"a"}}"#.into(),
+            create_revision: 1,
+            mod_revision: 1,
+            lease: 0,
+        };
+        apply(1, Some(entry));
+        assert!(caches.remove_unused().is_empty());
+        apply(2, None);
+        assert!(caches.remove_unused().is_empty());
+        let in_use = caches.at_prefix(&prefix);
+        in_use.compact(2);
+        assert!(caches.remove_unused().is_empty());
+        drop(in_use);
+        assert_eq!(caches.remove_unused(), BTreeSet::from([prefix.clone()]));
+        // A new cache must not hide the deletion from a watch that resumes before it.
+        let watch = caches
+            .at_prefix(&prefix)
+            .watch_after(1, Arc::new(Scope::everything()));
+        assert_eq!(watch.err(), Some(2));
     }
 
     async fn put(store: &MemoryStore, key: &str) -> Revision {

@@ -147,6 +147,13 @@ impl KindCache {
         self.state.read().objects.len()
     }
 
+    /// Where its history begins, if it holds neither objects nor changes.
+    pub(super) fn empty_since(&self) -> Option<Revision> {
+        let state = self.state.read();
+        let is_empty = state.objects.len() == 0 && state.history.after(0).next().is_none();
+        is_empty.then(|| state.history.since())
+    }
+
     /// Every object of a scope, as it is now.
     pub fn all(&self, scope: &Scope) -> Vec<Arc<CachedObject>> {
         self.select(scope, &Page::default()).objects
