@@ -68,8 +68,8 @@ pub const LOG_FILL_BYTES: usize = 256 * 1024;
 pub const LOG_BUFFER_BYTES: usize = 512 * 1024;
 /// Decoded log entries kept in memory for apply and replication, bytes.
 pub const LOG_CACHE_BYTES: usize = 4 * 1024 * 1024;
-/// Purged segments kept for reuse, so that appends overwrite allocated blocks.
-pub const LOG_SPARE_SEGMENTS: usize = 2;
+/// Purged segments kept for reuse: enough to last until the next checkpoint, because a new one is first written with zeros.
+pub const LOG_SPARE_SEGMENTS: usize = LOG_SEGMENTS_PER_CHECKPOINT + 1;
 /// Log segments after which the state is flushed and the log before it may go.
 pub const LOG_SEGMENTS_PER_CHECKPOINT: usize = 4;
 /// Newest log segments kept behind a checkpoint, so that members that were away catch up from the log.

@@ -127,7 +127,8 @@ impl Directory {
     /// Creates segment `number` with capacity for at least `bytes`: from a spare file, or a short one, so that it is ready soon.
     pub fn create(&self, number: u64, bytes: u64) -> io::Result<Segment> {
         let path = self.path_of(number);
-        if let Some(spare) = self.spares()?.first() {
+        // The oldest, so that no purged entry stays on the disk for good.
+        if let Some(spare) = self.spares()?.iter().min() {
             fs::rename(spare, &path)?;
             // Else what is written into it may stand, after a loss of power, in the segment that it was before.
             self.sync()?;

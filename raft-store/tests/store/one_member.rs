@@ -389,9 +389,9 @@ async fn the_log_is_purged_and_the_state_survives() {
     };
     assert_eq!(store.put(too_large).await, Err(Error::RequestTooLarge));
     let segments = || std::fs::read_dir(dir.path().join("log")).unwrap().count();
-    // 200 MB went through the log in 16 MB segments. One entry is the reserve of inodes, and one names the newest segment.
+    // 200 MB went through the log in 8 MB segments. One entry is the reserve of inodes, and one names the newest segment.
     let purged = tokio::time::timeout(Duration::from_secs(30), async {
-        while segments() > 11 {
+        while segments() > 9 + raft_store::limits::LOG_SPARE_SEGMENTS {
             put(&store, "tick", "").await;
         }
     });
