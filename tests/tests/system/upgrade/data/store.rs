@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::{Etcdctl, Process, binary, eventually, free_port, run};
+use tests::{Etcdctl, Process, binary, eventually, free_port, released_at, run};
 
 use super::{WAIT_TIMEOUT, file, unpacked};
 
@@ -35,6 +35,30 @@ fn a_store_of_0_3_opens_whole_with_its_users() -> Result<()> {
     )
 }
 
+/// Each version in turn reads the large values of those before it, and adds one.
+#[test]
+fn blob_files_survive_a_rollback_to_0_3_and_the_next_upgrade() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(older) = released_at("118910e", &directory)? else {
+        return Ok(());
+    };
+    let data = directory.path().join("store");
+    let value = |number: usize| number.to_string().repeat(100_000);
+    for (turn, program) in [binary()?, older, binary()?].iter().enumerate() {
+        let (store, etcdctl) = start(program, &data)?;
+        eventually("the store serves", WAIT_TIMEOUT, || etcdctl.ok("get none"))?;
+        for number in 0..turn {
+            let found = etcdctl.ok(&format!("get k{number} --print-value-only"))?;
+            ensure!(found.trim() == value(number), "k{number} in turn {turn}");
+        }
+        etcdctl.run(&format!("put k{turn}"), &value(turn))?.ok()?;
+        store.stop()?;
+        let mut files = std::fs::read_dir(data.join("state"))?.flatten();
+        ensure!(files.any(|file| file.path().extension().is_some_and(|end| end == "blob")));
+    }
+    Ok(())
+}
+
 fn data_of(release: &str) -> Result<tempfile::TempDir> {
     let directory = tempfile::tempdir()?;
     let mut unpack = Command::new("tar");
@@ -45,17 +69,21 @@ fn data_of(release: &str) -> Result<tempfile::TempDir> {
     Ok(directory)
 }
 
-fn has_all_keys(data: &Path, release: &str, login: &str) -> Result<()> {
+fn start(program: &Path, data: &Path) -> Result<(Process, Etcdctl)> {
     let url = format!("http://127.0.0.1:{}", free_port()?);
-    let mut command = Command::new(binary()?);
+    let mut command = Command::new(program);
     command.args(["store", "--name=a", "--data-dir"]).arg(data);
     command.args([
         format!("--listen-client-urls={url}"),
         format!("--advertise-client-urls={url}"),
         format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()?),
     ]);
-    let _store = Process::start(&mut command, &data.with_extension("log"))?;
-    let etcdctl = Etcdctl::at_each(&url)?.swap_remove(0);
+    let store = Process::start(&mut command, &data.with_extension("log"))?;
+    Ok((store, Etcdctl::at_each(&url)?.swap_remove(0)))
+}
+
+fn has_all_keys(data: &Path, release: &str, login: &str) -> Result<()> {
+    let (_store, etcdctl) = start(&binary()?, data)?;
     let found = eventually("the store serves", WAIT_TIMEOUT, || {
         run(
             etcdctl
