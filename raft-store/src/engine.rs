@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
     CompactOptions, DB, DBCompressionType, FlushOptions, Options, ReadOptions,
@@ -26,7 +27,10 @@ use crate::mvcc::engine::{EngineError, Family, Read, Step, Visit, WriteSet};
 pub struct Engine {
     db: DB,
     write_options: WriteOptions,
+    block_cache: Option<Cache>,
     block_cache_bytes: usize,
+    /// Held while blob files are collected, which changes an option.
+    collecting: Mutex<()>,
     /// The first read that failed a checksum.
     damage: OnceLock<String>,
     // After the database: its directory goes once it is closed.
@@ -97,7 +101,9 @@ impl Engine {
             db,
             write_options,
             damage: OnceLock::new(),
+            block_cache: Some(cache),
             block_cache_bytes,
+            collecting: Mutex::default(),
             directory: Directory {
                 path: path.to_owned(),
                 retired: AtomicBool::new(false),
@@ -115,7 +121,9 @@ impl Engine {
         Ok(Self {
             db: DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?,
             write_options: WriteOptions::default(),
+            block_cache: None,
             block_cache_bytes: 0,
+            collecting: Mutex::default(),
             damage: OnceLock::new(),
             directory: Directory {
                 path: path.to_owned(),
@@ -139,6 +147,14 @@ impl Engine {
     /// The size of the block cache it was opened with.
     pub fn block_cache_bytes(&self) -> usize {
         self.block_cache_bytes
+    }
+
+    /// Frees the cached blocks. RocksDB would keep even those of deleted files until the cache is full.
+    pub fn clear_block_cache(&self) {
+        if let Some(mut cache) = self.block_cache.clone() {
+            cache.set_capacity(0);
+            cache.set_capacity(self.block_cache_bytes);
+        }
     }
 
     /// Another database replaced this one: its files are deleted when its last view is dropped.
@@ -194,16 +210,26 @@ impl Engine {
 
     /// Gives back the space of removed rows.
     pub fn compact(&self) {
-        let mut options = CompactOptions::default();
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::IfHaveCompactionFilter);
         for family in Family::ALL {
-            self.db.compact_range_cf_opt(
-                self.family(family),
-                None::<&[u8]>,
-                None::<&[u8]>,
-                &options,
-            );
+            self.merge(family, BottommostLevelCompaction::IfHaveCompactionFilter);
         }
+    }
+
+    /// Rewrites every file that may hold a removed value.
+    pub fn defragment(&self) -> Result<(), EngineError> {
+        self.flush()?;
+        for family in Family::ALL {
+            self.merge(family, BottommostLevelCompaction::ForceOptimized);
+        }
+        self.collect_blobs(|blobs| blobs.garbage > 0)
+    }
+
+    /// Merges all tables of a family into its last level.
+    fn merge(&self, family: Family, last_level: BottommostLevelCompaction) {
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(last_level);
+        self.db
+            .compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
 
     /// The sum of a numeric property.

@@ -10,7 +10,7 @@
 //!
 //! **State** (`mvcc`) is deterministic: no I/O, no clock. RocksDB's own WAL is off; after a crash the Raft log is replayed from the
 //! last flush, and nothing is served before replay has reached the saved commit index. Leases expire only through the log.
-//! Compaction moves a floor, so there is no defragmentation.
+//! Compaction moves a floor, and space comes back without a defragmentation.
 //!
 //! **Writes** (`store::driver`) go to the leader of one term and complete with this member's own apply. They are sent to the next
 //! leader only once it is proven that they are in no log (`store::proposals`). The ranges of a transaction are read only where a

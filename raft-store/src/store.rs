@@ -11,6 +11,7 @@ mod auto_compaction;
 mod bootstrap;
 mod compaction;
 mod corruption;
+mod defragment;
 mod disk_monitor;
 pub(crate) mod driver;
 mod health;
@@ -287,13 +288,15 @@ impl Store {
             other => unreachable!("unexpected outcome of a compaction: {other:?}"),
         };
         if physical {
-            let mut cleaned = self.inner.cleaned.clone();
-            cleaned
-                .wait_for(|floor| *floor >= revision)
-                .await
-                .map_err(|_| Error::Stopped)?;
+            self.wait_until_cleaned(revision).await?;
         }
         Ok(response)
+    }
+
+    async fn wait_until_cleaned(&self, revision: i64) -> Result<(), Error> {
+        let mut cleaned = self.inner.cleaned.clone();
+        let reached = cleaned.wait_for(|floor| *floor >= revision).await;
+        reached.map(drop).map_err(|_| Error::Stopped)
     }
 
     /// The same member, for a write to which its host has added `bytes` that are not to count against `max_request_bytes`.

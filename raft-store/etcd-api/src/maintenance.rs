@@ -1,4 +1,4 @@
-//! The Maintenance service. There is nothing to defragment, and one format of data, so nothing to downgrade to.
+//! The Maintenance service. There is one format of data, so nothing to downgrade to.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc/maintenance.go`.
 
@@ -107,7 +107,7 @@ impl Maintenance for Front {
         _: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.require_root().await?;
-        tracing::info!("ignored a defragment request: this store needs no defragmentation");
+        self.store.defragment().await.map_err(status)?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 

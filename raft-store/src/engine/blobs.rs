@@ -3,7 +3,7 @@
 //! RocksDB deletes a blob file with its last live value. Its garbage collection would copy the oldest files at every merge,
 //! whether they hold garbage or not, so it is turned on only for one merge at a time.
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DBCompressionType, Options};
+use rocksdb::{BottommostLevelCompaction, DBCompressionType, Options};
 
 use super::{Engine, failed};
 use crate::limits;
@@ -56,6 +56,7 @@ impl Engine {
 
     /// Copies the live values to new blob files, in each family for which that `is_due`.
     pub fn collect_blobs(&self, is_due: impl Fn(BlobUsage) -> bool) -> Result<(), EngineError> {
+        let _alone = self.collecting.lock();
         for family in FAMILIES {
             let total = self.property(&[family], "rocksdb.live-blob-file-size");
             let garbage = self.property(&[family], "rocksdb.live-blob-file-garbage-size");
@@ -68,12 +69,9 @@ impl Engine {
                 self.db
                     .set_options_cf(handle, &[("enable_blob_garbage_collection", on)])
             };
-            let mut options = CompactOptions::default();
-            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             let started = collect("true");
             if started.is_ok() {
-                self.db
-                    .compact_range_cf_opt(handle, None::<&[u8]>, None::<&[u8]>, &options);
+                self.merge(family, BottommostLevelCompaction::ForceOptimized);
             }
             // An option takes effect even if it could not be saved.
             started.and(collect("false")).map_err(failed)?;

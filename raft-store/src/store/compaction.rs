@@ -14,6 +14,7 @@ use crate::limits;
 use crate::metrics::Metrics;
 use crate::mvcc::compact::{self, Cleaned};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
+use crate::mvcc::rows::Rows;
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
@@ -49,6 +50,7 @@ impl Removed {
 /// Cleans up behind the floor until the store stops; publishes its progress.
 pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
+    rows: Arc<Mutex<Rows>>,
     mut floor: watch::Receiver<i64>,
     cleaned: watch::Sender<i64>,
     quota: Arc<Quota>,
@@ -65,11 +67,13 @@ pub async fn clean(
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
         let (view, quota, own_disk) = (view.clone(), quota.clone(), disk.clone());
-        let removed = removed.clone();
+        let (removed, rows) = (removed.clone(), rows.clone());
         let step = move || {
-            own_disk.retry_blocking(FOR_STATE, || {
-                clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock())
-            })
+            own_disk
+                .retry_blocking(FOR_STATE, || {
+                    clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock())
+                })
+                .inspect(|()| clear_caches(&view, &rows))
         };
         match crate::threads::spawn_blocking(step).await {
             Ok(Ok(())) => drop(cleaned.send_replace(target)),
@@ -87,6 +91,14 @@ pub async fn clean(
             return;
         }
     }
+}
+
+/// Most of what the caches hold was used once, or has been removed since. What is in use comes back with its next read.
+fn clear_caches(view: &ArcSwap<Applied>, rows: &Mutex<Rows>) {
+    view.load().snapshot.engine().clear_block_cache();
+    let old = std::mem::take(&mut *rows.lock());
+    // Apply does not wait while they are freed.
+    drop(old);
 }
 
 fn clean_and_flush(

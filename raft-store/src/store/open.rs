@@ -212,6 +212,7 @@ impl Shared {
         let receiver = cleaned.subscribe();
         let cleaner = tokio::spawn(compaction::clean(
             self.view.clone(),
+            self.rows.clone(),
             floor,
             cleaned,
             self.quota.clone(),

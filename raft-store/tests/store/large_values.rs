@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_store::{Config, Store};
+use raft_store::{Code, Config, KeyRange, RangeRequest, Store};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
 use rand::rngs::StdRng;
@@ -25,6 +25,25 @@ fn blob_files(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Files are deleted in the background.
+async fn blobs_shrink_to(dir: &Path, bytes: u64) {
+    let on_disk = || -> u64 {
+        blob_files(dir)
+            .iter()
+            .flat_map(fs::metadata)
+            .map(|file| file.len())
+            .sum()
+    };
+    let shrink = async {
+        while on_disk() > bytes {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(100), shrink)
+        .await
+        .expect("the space comes back");
+}
+
 async fn fill(dir: &Path, count: u64) {
     let store = open(&Config::new(dir)).await;
     for number in 0..count {
@@ -40,26 +59,11 @@ async fn a_few_live_values_do_not_keep_the_space_of_removed_ones() {
     let store = open(&Config::new(dir.path())).await;
     assert_eq!(store.status().db_size_in_use / (150 * VALUE_BYTES), 1);
     assert_eq!(store.status().db_size / (150 * VALUE_BYTES), 2);
-    let on_disk = || -> u64 {
-        let files = blob_files(dir.path());
-        files
-            .iter()
-            .flat_map(fs::metadata)
-            .map(|file| file.len())
-            .sum()
-    };
     for number in (0..150).filter(|number| number % 10 != 0) {
         put(&store, &format!("k{number}"), "small").await;
     }
     store.compact(store.revision(), true).await.unwrap();
-    let shrink = async {
-        while on_disk() > 2 * 16 * VALUE_BYTES {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(100), shrink)
-        .await
-        .expect("the space comes back");
+    blobs_shrink_to(dir.path(), 2 * 16 * VALUE_BYTES).await;
     for number in (0..150).step_by(10) {
         assert!(get(&store, &format!("k{number}")).await.unwrap().0 == value(number));
     }
@@ -73,4 +77,39 @@ async fn a_lost_blob_file_is_named_at_the_start() {
     let opened = Store::open(Config::new(dir.path())).await;
     let error = opened.map(drop).expect_err("a file is missing").to_string();
     assert!(error.contains("blob"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_defragmentation_removes_a_single_replaced_value() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(dir.path(), 3).await;
+    let store = open(&Config::new(dir.path())).await;
+    let revision = put(&store, "k2", "small").await;
+    store.compact(revision, false).await.unwrap();
+    store.defragment().await.unwrap();
+    // Two values remain, and each is stored twice.
+    blobs_shrink_to(dir.path(), 4 * VALUE_BYTES + VALUE_BYTES / 2).await;
+    for number in 0..2 {
+        assert!(get(&store, &format!("k{number}")).await.unwrap().0 == value(number));
+    }
+    store.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_blob_is_not_served() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(dir.path(), 1).await;
+    for file in blob_files(dir.path()) {
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[VALUE_BYTES as usize / 2] ^= 1;
+        fs::write(file, bytes).unwrap();
+    }
+    let store = open(&Config::new(dir.path())).await;
+    let request = RangeRequest {
+        range: KeyRange::single("k0"),
+        ..Default::default()
+    };
+    let error = store.range(request).await.map(drop).unwrap_err();
+    assert_eq!(error.code(), Code::DataLoss, "{error}");
+    store.shutdown().await;
 }
