@@ -7,6 +7,14 @@ Sample = dict[tuple[str, str], float]
 TOLERANCES = {"memory, MiB": 4, "threads": 3, "descriptors": 3, "tasks": 3, "metric series": 10, "disk, MiB": 4}
 
 
+def describe(sample: Sample) -> str:
+    """One line with each measurement of all processes."""
+    return "; ".join(
+        " ".join([f"{name}:", *(f"{value:.0f}" for (_, measurement), value in sample.items() if measurement == name)])
+        for name in TOLERANCES
+    )
+
+
 def report(samples: list[Sample]) -> list[str]:
     """Prints the minimum of each third of the run, and returns what grew in both of the later thirds.
 

@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from growth import Sample, report
+from growth import Sample, describe, report
 from workload import manifests
 
 MASTERS = ("11", "12", "13")
@@ -110,7 +110,7 @@ def main() -> None:
         run_round(cluster, len(samples), args.leak)
         time.sleep(max(0, start + args.round_seconds - time.monotonic()))
         samples.append(cluster.sample())
-        print(f"round {len(samples)}: {time.monotonic() - start:.0f} s", flush=True)
+        print(f"round {len(samples)}: {time.monotonic() - start:.0f} s; {describe(samples[-1])}", flush=True)
     if growing := report(samples):
         sys.exit(f"error: these keep growing: {'; '.join(growing)}")
 
