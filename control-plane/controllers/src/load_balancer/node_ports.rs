@@ -121,9 +121,10 @@ fn host_ports(pod: &Pod) -> Vec<String> {
         .iter()
         .filter(|spec| spec.node_name.is_some() && !matches!(phase, Some("Succeeded" | "Failed")));
     let containers = spec.flat_map(|spec| {
+        let init = spec.init_containers.iter().flatten();
         spec.containers
             .iter()
-            .chain(spec.init_containers.iter().flatten())
+            .chain(init.filter(|container| corev1_helpers::is_sidecar(container)))
     });
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     ports
@@ -151,4 +152,22 @@ fn node_ports(service: &Service) -> Vec<String> {
         .map(|port| key(&port))
         .chain(external)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn of_the_init_containers_only_sidecars_keep_a_host_port() {
+        let ports = |port: i32| json!([{"containerPort": port, "hostPort": port}]);
+        let init = json!([{"ports": ports(80)}, {"ports": ports(81), "restartPolicy": "Always"}]);
+        let pod = json!({"spec": {"nodeName": "a", "initContainers": init}});
+        assert_eq!(
+            host_ports(&serde_json::from_value(pod).unwrap()),
+            ["81/TCP"]
+        );
+    }
 }
