@@ -1,10 +1,17 @@
-# Shared by ha.sh and ha-down.sh: addresses, namespaces, processes. Sourced, not run.
+# Shared by ha.sh, ha-down.sh and the conformance test: addresses, namespaces, processes. Sourced, not run.
 . "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 : "${HA_DIR:=/var/lib/xebec-ha}" "${NETWORK:=172.30.99}" "${BRIDGE:=xebec-ha}"
 # The last numbers of the hosts' addresses.
 MASTERS="11 12 13" AGENTS="21 22"
 
 kubeconfig() { echo "$HA_DIR/$1/server/admin.kubeconfig"; }
+
+# Without a MAC address of its own, a bridge changes it as hosts are plugged in.
+create_bridge() {
+    ip link add "$BRIDGE" address 02:00:00:00:00:01 type bridge
+    ip addr add "$NETWORK.1/24" dev "$BRIDGE"
+    ip link set "$BRIDGE" up
+}
 
 # A namespace with an address on the bridge.
 plug_in() {

@@ -23,9 +23,7 @@ trap 'echo "error: it did not come up; logs are in $HA_DIR/*.log, '"'make ha-dow
 mkdir -p "$HA_DIR"
 touch "$HA_DIR/masters"
 
-ip link add "$BRIDGE" type bridge
-ip addr add "$NETWORK.1/24" dev "$BRIDGE"
-ip link set "$BRIDGE" up
+create_bridge
 for number in $MASTERS $AGENTS; do plug_in "$number"; done
 
 first=${MASTERS%% *}

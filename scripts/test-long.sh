@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# test-long.sh [PART]...: the tests that take long or assert timings. Without names, all of them. Needs root.
+# test-long.sh [PART]...: the tests that take long or assert timings. Without names, all but conformance. Needs root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
@@ -7,6 +7,7 @@ all=(simulation install platforms node-simulation containerd kubelet upgrade imp
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
+only_by_name=(conformance "${chaos_parts[@]}")
 
 run_chaos() { # run_chaos PART FLAG...
     cargo build --profile quick "${TEST_TARGETS[@]}" &&
@@ -51,6 +52,11 @@ run_part() {
             scripts/build-example-image.sh "$CARGO_TARGET_DIR/xebec-example.tar" &&
             scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}" ${SOAK_LEAK:+--leak}
         ;;
+    conformance)
+        scripts/setup-tests.sh || return
+        [ -n "${XEBEC-}" ] || cargo build --profile quick "${TEST_TARGETS[@]}" || return
+        PROFILE=quick tests/conformance/test.sh
+        ;;
     platforms) tests/platforms/test.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
@@ -75,8 +81,8 @@ run_part() {
 
 [ $# -gt 0 ] || set -- "${all[@]}"
 for part; do
-    [[ " ${all[*]} ${chaos_parts[*]} " = *" $part "* ]] ||
-        { echo "error: there is no part '$part'; there are: ${all[*]}, and ${chaos_parts[*]}" >&2; exit 2; }
+    [[ " ${all[*]} ${only_by_name[*]} " = *" $part "* ]] ||
+        { echo "error: there is no part '$part'; there are: ${all[*]}, and ${only_by_name[*]}" >&2; exit 2; }
 done
 failed=
 for part; do
