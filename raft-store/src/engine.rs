@@ -221,7 +221,9 @@ impl Engine {
         for family in Family::ALL {
             self.merge(family, BottommostLevelCompaction::ForceOptimized);
         }
-        self.collect_blobs(|blobs| blobs.garbage > 0)
+        self.collect_blobs(|blobs| blobs.garbage > 0)?;
+        // A merge returns no error. If an I/O error or a shutdown has ended it, the next flush fails.
+        self.flush()
     }
 
     /// Merges all tables of a family into its last level.

@@ -90,6 +90,7 @@ struct Inner {
     response_budget: ResponseBudget,
     leadership: Receiver<Leadership>,
     cleaned: Receiver<i64>,
+    defragmenting: Arc<tokio::sync::Mutex<()>>,
     /// Tasks that end with the member.
     background: Mutex<Vec<JoinHandle<()>>>,
     quota: Arc<Quota>,

@@ -4,16 +4,19 @@ use super::Store;
 use crate::{Error, limits, threads};
 
 impl Store {
-    /// Rewrites this member's state without the values that compactions have removed.
+    /// Rewrites this member's state without the values that compactions have removed. Calls run one at a time, and a rewrite that has
+    /// started goes on if its caller gives up.
     ///
     /// # Errors
     /// [`Error::NoSpace`] if a copy of the state would leave the disk nearly full.
     pub async fn defragment(&self) -> Result<(), Error> {
+        let turn = self.inner.defragmenting.clone().lock_owned().await;
         let floor = self.inner.view.load().horizon.compacted;
         self.wait_until_cleaned(floor).await?;
         let engine = self.inner.view.load().snapshot.engine().clone();
         let disk = self.inner.disk.clone();
         let rewrite = move || {
+            let _turn = turn;
             // Families are rewritten one at a time, and the old files of each go only at its end.
             let (_, live_bytes) = engine.size();
             let needed_bytes = live_bytes + engine.table_bytes() + 2 * limits::DISK_RESERVE_BYTES;
@@ -24,8 +27,11 @@ impl Store {
                 );
                 return Err(Error::NoSpace);
             }
+            tracing::info!("started to defragment");
             engine
                 .defragment()
+                .inspect(|()| tracing::info!("finished defragmenting"))
+                .inspect_err(|error| tracing::warn!(%error, "failed to defragment"))
                 .map_err(|error| Error::Storage(error.to_string()))
         };
         threads::spawn_blocking(rewrite)

@@ -86,6 +86,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, OpenError> {
         response_budget: ResponseBudget::new(config.request_timeout()),
         leadership,
         cleaned,
+        defragmenting: Arc::default(),
         background: Mutex::new(background),
         quota: shared.quota,
         disk: shared.disk,
