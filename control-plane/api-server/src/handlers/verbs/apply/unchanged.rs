@@ -128,6 +128,40 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_remembered_apply_is_merged_again_under_a_new_schema() {
+        const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        const THINGS: &str = "/apis/example.com/v1/things";
+        let crd = |size: &str| {
+            let schema = json!({"type": "object", "properties": {"size": {"type": size}}});
+            json!({"metadata": {"name": "things.example.com"}, "spec": {
+                "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
+            }})
+        };
+        let cluster = Cluster::start().await;
+        cluster.post(CRDS, &crd("integer")).await;
+        while cluster
+            .ask(Verb::Get, THINGS, JSON, &Value::Null)
+            .await
+            .is_err()
+        {
+            tokio::task::yield_now().await;
+        }
+        let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "a"}, "size": 1});
+        let path = format!("{THINGS}/a?fieldManager=m");
+        for _ in 0..3 {
+            let outcome = cluster.ask(Verb::Patch, &path, APPLY, &thing).await;
+            outcome.expect("applied");
+        }
+        let (crd_path, changed) = (format!("{CRDS}/things.example.com"), crd("string"));
+        let outcome = cluster.ask(Verb::Patch, &crd_path, MERGE, &changed).await;
+        outcome.expect("changed");
+        let outcome = cluster.ask(Verb::Patch, &path, APPLY, &thing).await;
+        let (_, message) = outcome.expect_err("the size is no string");
+        assert!(message.contains("typed patch object"), "{message}");
+    }
+
+    #[tokio::test]
     async fn admission_still_rejects_a_remembered_apply() {
         const ROLE: &str =
             "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r?fieldManager=m";
