@@ -73,15 +73,20 @@ pub fn run(config: Config, stop: CancellationToken) -> BoxFuture<'static, ()> {
 
 async fn run_once(config: Arc<Config>) {
     // A manifest may grant any role.
-    let user = User {
-        name: "system:xebec-addons".into(),
-        groups: vec!["system:masters".into(), "system:authenticated".into()],
+    let client_of = |name: &str| {
+        let user = User {
+            name: name.into(),
+            groups: vec!["system:masters".into(), "system:authenticated".into()],
+        };
+        Client::new(config.backend.clone(), Arc::new(user))
     };
-    let client = Client::new(config.backend.clone(), Arc::new(user));
+    // The journal records the patches of manifests, but not those with which the Helm controller notes its progress.
+    let client = client_of("system:xebec-addons");
+    let helm_client = client_of("system:xebec-helm");
     let (sender, stored) = watch::channel(None);
     tokio::select! {
         () = secrets::watch(&client, sender) => {}
-        () = helm::run(&config, &client) => {}
+        () = helm::run(&config, &helm_client) => {}
         () = publish::run(&config, &client, stored.clone()) => {}
         () = reconcile::run(&config, &client, stored) => {}
     }

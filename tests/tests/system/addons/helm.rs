@@ -225,6 +225,9 @@ fn a_release_of_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Resu
         &setup.kubectl.run("get configmap mine -o yaml")?,
         "3:newer::",
     )?;
+    let undo = ["undo", "-n", "kube-system", "helmchart/mine", "--yes"];
+    xebec(setup.kubectl.kubeconfig(), &undo)?;
+    setup.shows("mine", "4:new::")?;
     setup
         .kubectl
         .run("delete helmcharts -n kube-system --all --wait=false")?;
