@@ -118,7 +118,9 @@ impl CrdController {
         self.crds = synced.crds;
         self.show();
         self.ending.extend(synced.ended);
-        self.ending.drain(..).for_each(|crd| crd.end());
+        for crd in self.ending.drain(..) {
+            crd.end(self.crds.get(crd.object.name()).map(Arc::as_ref));
+        }
         self.core.registry.reached(revision);
         for decision in synced.decisions {
             let (core, backend) = (self.core.clone(), self.backend.clone());

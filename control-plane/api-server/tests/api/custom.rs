@@ -6,6 +6,7 @@ use api_client::Verb;
 use api_machinery::Status;
 use api_server::{MemoryStore, Op, Store, Txn};
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
 
 use super::refused;
 use super::server::{Server, start, start_over};
@@ -476,4 +477,20 @@ async fn a_custom_resource_named_events_does_not_expire() {
         .get(b"/registry/example.com/events/default/a")
         .await;
     assert_eq!(stored.expect("read").0.expect("stored").lease, 0);
+}
+
+#[tokio::test]
+async fn a_watch_sees_the_objects_of_a_deleted_crd_go_before_it_ends() {
+    let server = start().await;
+    define(&server, &gadgets()).await;
+    let created = server.post(GADGETS, &gadget("a", json!({}))).await;
+    created.expect("created");
+    let request = format!("GET {GADGETS}?watch=1 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    let (_, mut reader) = server.http(&request).await;
+    let path = format!("{CRDS}/gadgets.example.com");
+    server.delete(&path, &Value::Null).await.expect("deleted");
+    let mut events = String::new();
+    let read = tokio::time::timeout(Duration::from_secs(100), reader.read_to_string(&mut events));
+    read.await.expect("the watch ends").expect("read");
+    assert!(events.contains("\"DELETED\""), "{events}");
 }

@@ -145,22 +145,34 @@ impl CrdInfo {
 
     /// Whether another state of the CRD leads to the same resources.
     pub fn is_same(&self, value: &Value, object: &CachedObject) -> bool {
-        let same = |path| part(&self.object.json(), path) == part(&object.json(), path);
         let is = |name| condition(value, name) == Some(true);
         let spec = &self.spec;
         *spec.uid == *value.uid()
             && spec.names_accepted == condition(value, "NamesAccepted")
             && spec.established == is("Established")
             && spec.terminating == (is("Terminating") || value.is_being_deleted())
-            && same(&["spec"])
-            && same(&["status", "acceptedNames"])
-            && same(&["status", "storedVersions"])
+            && self.has_same_definition(object)
     }
 
-    /// Another state of the CRD counts now.
-    pub fn end(&self) {
+    fn has_same_definition(&self, object: &CachedObject) -> bool {
+        let same = |path| part(&self.object.json(), path) == part(&object.json(), path);
+        same(&["spec"]) && same(&["status", "acceptedNames"]) && same(&["status", "storedVersions"])
+    }
+
+    /// Watches outlast the start of a CRD's deletion, so that they see its objects go. Those of a view end with the view.
+    fn hands_watches_to(&self, next: &Self) -> bool {
+        next.spec.terminating
+            && next.spec.uid == self.spec.uid
+            && self.served.iter().all(|resource| resource.view.is_none())
+            && self.has_same_definition(&next.object)
+    }
+
+    /// The `next` state of the CRD counts now, or the CRD is gone.
+    pub fn end(&self, next: Option<&Self>) {
         self.crd_state.end();
-        self.cache.end_watches();
+        if !next.is_some_and(|next| self.hands_watches_to(next)) {
+            self.cache.end_watches();
+        }
         let views = self
             .served
             .iter()
