@@ -79,7 +79,8 @@ impl Directory {
     /// A file cannot be written. What is no longer needed has been removed even so, also on a full disk.
     pub fn save(&mut self, objects: &Snapshot) -> Result<(), DirectoryError> {
         let present = self.names()?;
-        let needed: BTreeSet<String> = objects.keys().map(|key| file_name(key)).collect();
+        let names: Vec<String> = objects.keys().map(|key| file_name(key)).collect();
+        let needed: BTreeSet<String> = names.iter().cloned().collect();
         for name in present.difference(&needed) {
             atomic_file::remove(&self.path.join(name))?;
         }
@@ -98,12 +99,11 @@ impl Directory {
         }
         let cipher = self.cipher()?;
         self.written.retain(|key, _| objects.contains_key(key));
-        for (key, object) in objects {
-            let name = file_name(key);
+        for ((key, object), name) in objects.iter().zip(names) {
             if !present.contains(&name) || self.written.get(key) != Some(object) {
                 atomic_file::write_private(&self.path.join(&name), seal(&cipher, key, object))?;
+                self.written.insert(key.clone(), object.clone());
             }
-            self.written.insert(key.clone(), object.clone());
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_cri::v1::{PodSandbox, PodSandboxState};
 use rustix::fs::{FlockOperation, flock};
@@ -17,6 +17,8 @@ use crate::cri::Cri;
 
 /// A difference is put right when two comparisons in a row have found it.
 const PERIOD: Duration = Duration::from_secs(4);
+/// While the leases were right and have not changed, the sandboxes are listed only this often.
+const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// host-local's directory for the pod network, below the agent's.
 const LEASES: &str = "cni/xebec";
 /// Where containerd caches the plugins' results, as `NETWORK-SANDBOX-DEVICE`.
@@ -46,11 +48,16 @@ impl std::fmt::Display for Repair {
 pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
     let dir = agent_dir.join(LEASES);
     let (mut sandboxes, mut before) = (Sandboxes::new(), BTreeSet::new());
+    let mut confirmed: Option<(Leases, Instant)> = None;
     loop {
         // In this order: a lease that was read belongs to a creation that is still under way, or to a sandbox that is listed.
         let leases = read(&dir);
         let is_settled = !cri.gate().is_creating_sandbox() && cri.gate().lists_are_complete();
+        confirmed.take_if(|(known, at)| {
+            !is_settled || *known != leases || at.elapsed() >= RESYNC_PERIOD
+        });
         if is_settled
+            && confirmed.is_none()
             && let Ok(now) = list_sandboxes_with_ips(&cri, &sandboxes).await
             && cri.gate().lists_are_complete()
         {
@@ -64,6 +71,7 @@ pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
                     }
                 }
             }
+            confirmed = found.is_empty().then(|| (leases, Instant::now()));
             before = found;
         }
         tokio::time::sleep(PERIOD).await;

@@ -46,16 +46,13 @@ async fn run(cri: Cri, limits: Limits) {
             Ok(containers) => containers,
             Err(_) => continue,
         };
-        let running = containers
-            .iter()
-            .filter(|c| c.state() == ContainerState::ContainerRunning);
-        for (container, path) in running.filter_map(|c| log_path(c).map(|p| (c, p))) {
-            let outcome = match tokio::fs::metadata(&path).await {
-                Ok(log) if log.len() >= limits.bytes => {
-                    rotate(&cri, &container.id, &path, limits.files).await
-                }
+        // In one go: a handover to another thread costs more than the system call.
+        let logs = tokio::task::spawn_blocking(move || log_sizes(containers)).await;
+        for (id, path, size) in logs.unwrap_or_default() {
+            let outcome = match size {
+                Ok(size) if size >= limits.bytes => rotate(&cri, &id, &path, limits.files).await,
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    recreate(&cri, &container.id, &path).await
+                    recreate(&cri, &id, &path).await
                 }
                 _ => Ok(()),
             };
@@ -64,6 +61,17 @@ async fn run(cri: Cri, limits: Limits) {
             }
         }
     }
+}
+
+/// The id of each running container, its log, and the size of that.
+fn log_sizes(mut containers: Vec<Container>) -> Vec<(String, PathBuf, std::io::Result<u64>)> {
+    containers.retain(|container| container.state() == ContainerState::ContainerRunning);
+    let measure = |container: Container| {
+        let path = log_path(&container)?;
+        let size = std::fs::metadata(&path).map(|log| log.len());
+        Some((container.id, path, size))
+    };
+    containers.into_iter().filter_map(measure).collect()
 }
 
 /// Where the container's log is, according to its labels.

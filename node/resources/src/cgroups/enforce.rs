@@ -62,7 +62,8 @@ pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
             continue;
         }
         let known = allocations.pods();
-        let is_known = |uid: &str| known.iter().any(|pod| spec::uid(pod) == uid);
+        let known: BTreeSet<&str> = known.iter().map(|pod| spec::uid(pod)).collect();
+        let is_known = |uid: &str| known.contains(uid);
         orphans = cgroups.remove_orphans(is_known, &orphans).await;
         let of_pods = cgroups.restore_pods(|| allocations.pods()).await;
         let is_postponed = matches!(of_all, Err(CgroupError::InUse { .. }));
