@@ -33,6 +33,9 @@ const WITHOUT_EFFECT: [(&str, &str); 8] = [
       enable-logs-handler allow-metric- disabled-metrics show-hidden-metrics-for-version tls-min-version tls-cipher-suites", "Xebec has no such setting"),
 ];
 
+/// envtest passes a list by repeating the flag. Of these flags, only the last would count otherwise.
+const LISTS: [&str; 2] = ["--authorization-mode=", "--controllers="];
+
 #[derive(Args, Debug, Clone)]
 pub struct EnvtestArgs {
     /// Delete owned objects with their owners, and namespaces with their contents, as a real cluster does.
@@ -138,13 +141,23 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
                 "--controllers={}",
                 assets::controllers(Path::new(program))
             ));
-            let mut args =
-                ApiServerArgs::parse_from([program, &controllers].into_iter().chain(flags));
+            let lists = LISTS.map(|prefix| joined(prefix, &flags));
+            let words = [program, &controllers].into_iter().chain(flags);
+            let mut args = ApiServerArgs::parse_from(words.chain(lists.iter().flatten()));
             args.log.notices = notices;
             Some(Command::EnvtestApiServer(Box::new(args)))
         }
         _ => None,
     }
+}
+
+/// One flag with the values of all that have this prefix, if there are several.
+fn joined(prefix: &str, flags: &[&OsString]) -> Option<OsString> {
+    let values: Vec<&str> = flags
+        .iter()
+        .filter_map(|flag| flag.to_str()?.strip_prefix(prefix))
+        .collect();
+    (values.len() > 1).then(|| OsString::from(format!("{prefix}{}", values.join(","))))
 }
 
 fn is_flag(word: &OsString) -> bool {

@@ -107,10 +107,9 @@ impl Environment {
 #[test]
 fn it_is_an_api_server_alone_whose_objects_outlive_a_restart() -> Result<()> {
     let env = Environment::new("")?;
-    let ([api, etcd], kubectl) = (
-        env.start("", "--feature-gates=Any=true --v 2")?,
-        &env.kubectl,
-    );
+    // If Node replaced RBAC, the anonymous health check would fail.
+    let more = "--feature-gates=Any=true --v 2 --authorization-mode=Node";
+    let ([api, etcd], kubectl) = (env.start("", more)?, &env.kubectl);
     contains(&api.tail(), "--feature-gates has no effect")?;
     assert_eq!(listeners(api.pid())?, [format!("127.0.0.1:{}", env.port)]);
     assert_eq!(listeners(etcd.pid())?, [env.etcd.as_str()]);
