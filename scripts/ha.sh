@@ -57,7 +57,8 @@ for number in $AGENTS; do
     curl -sf -m 5 "http://$NETWORK.$number:30080"
 done
 echo
-"$XEBEC" status
+# On an overloaded machine a master can miss a single probe.
+"$XEBEC" status || "$XEBEC" status
 
 cat <<EOF
 
