@@ -16,13 +16,14 @@ programs=(
     libexec/cni/{bridge,host-local,loopback,portmap,bandwidth,tuning}
     libexec/fallback/{nft,wg,unshare,busybox,tini}
 )
-if command -v micromamba >/dev/null; then
+if [ "${CONDA-}" != no ] && command -v micromamba >/dev/null; then
     # This runc replaces Debian's 1.1, which is no longer maintained upstream.
     micromamba create --yes --quiet --no-deps --prefix "$work/conda" --platform "linux-${ARCH#x86_}" --channel conda-forge \
-        kubernetes-helm=4 kubernetes-client runc >/dev/null
+        kubernetes-helm=4 kubernetes-client runc >/dev/null ||
+        fail "cannot get helm, kubectl and runc for $ARCH from conda-forge; CONDA=no builds the archive without them"
     programs+=(libexec/fallback/helm bin/kubectl)
 else
-    echo "warning: without micromamba, the node archive and the image have no helm, no kubectl, and an older runc" >&2
+    echo "warning: without micromamba, or with CONDA=no, the node archive and the image have no helm, no kubectl, and an older runc" >&2
 fi
 
 cp -al "$root"/usr/{bin,share} "$node"

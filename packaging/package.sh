@@ -7,6 +7,7 @@
 #   BINARY=FILE     packs that binary, and compiles nothing
 #   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]
 #   FORMATS=…       some of "deb rpm bundle node image"; the bundle needs the deb, and the image needs the node archive
+#   CONDA=no        takes nothing from conda-forge for the node archive
 #   LEVEL=1         compresses sooner
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -22,6 +23,9 @@ compile() {
     local flags=("--remap-path-prefix=$home=/cargo" "--remap-path-prefix=$CARGO_TARGET_DIR=/target" "$@")
     # Otherwise the crate getrandom looks for the system call by dlsym, which finds nothing in a static binary, and needs /dev/random.
     flags+=('--cfg=getrandom_backend="linux_getrandom"')
+    # Position-independent code fills the global offset table, of which the static glibc of aarch64 reaches only 4,096 entries.
+    # A static binary has a fixed address there anyway. With crt-static, no dependency is also built as a shared library.
+    [ "$ARCH" != aarch64 ] || flags+=(-Ctarget-feature=+crt-static -Crelocation-model=static)
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
         TARGET_CFLAGS="-ffile-prefix-map=$home=/cargo" HOST_CFLAGS="-ffile-prefix-map=$home=/cargo" \
         cargo rustc --release --locked --bin xebec --target "$triple" -- -Ctarget-feature=+crt-static
