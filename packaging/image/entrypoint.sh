@@ -11,6 +11,8 @@ UNSHARE=/opt/xebec/libexec/fallback/unshare
 # In a new cgroup namespace, new mounts have the container's cgroup as their root. Pods then count against the container's limits, and
 # the nodes of one host do not share `kubepods`.
 mount_cgroups() {
+    # These may be bind mounts of the host's, which must stay mounted there.
+    mount --make-rprivate $CGROUPS
     if [ -e $CGROUPS/cgroup.controllers ]; then
         umount -l $CGROUPS
         mount -t cgroup2 cgroup2 $CGROUPS
@@ -50,6 +52,8 @@ prepare_node() {
     # For local volumes. The kernel creates loop devices on demand, but only in the host's /dev.
     for number in $(seq 0 127); do [ -e "/dev/loop$number" ] || mknod -m 600 "/dev/loop$number" b 7 "$number"; done
     link /opt/xebec/share/xebec/images/xebec-example.tar $DATA/agent/images/xebec-example.tar
+    for archive in /var/lib/rancher/k3s/agent/images/*; do [ ! -f "$archive" ] || link "$archive" "$DATA/agent/images/${archive##*/}"; done
+    [ ! -f /etc/rancher/k3s/registries.yaml ] || link /etc/rancher/k3s/registries.yaml /etc/xebec/registries.yaml
 }
 
 # link TARGET PATH, unless something is there.
@@ -58,8 +62,18 @@ link() {
     [ -e "$2" ] || [ -L "$2" ] || ln -s "$1" "$2" || echo "warning: $1 is not used" >&2
 }
 
+may_have_token() {
+    for argument; do case $argument in --token* | -t* | --config* | -c*) return 0 ;; esac; done
+    [ -n "${XEBEC_TOKEN-}${K3S_TOKEN-}${K3S_TOKEN_FILE-}${K3S_CONFIG_FILE-}" ]
+}
+
 # The paths and the log line are those that the k3s module of testcontainers expects.
 prepare_server() {
+    # The module for Python sets it to the container's own address.
+    if [ -n "${K3S_URL-}" ] && ! may_have_token "$@"; then
+        echo "warning: K3S_URL is ignored, because a master needs a token to join" >&2
+        unset K3S_URL
+    fi
     export K3S_KUBECONFIG_OUTPUT="${K3S_KUBECONFIG_OUTPUT:-/etc/rancher/k3s/k3s.yaml}"
     export XEBEC_KUBECONFIG_SERVER="${XEBEC_KUBECONFIG_SERVER:-https://127.0.0.1:6443}"
     link /var/lib/rancher/k3s/server/manifests $DATA/server/manifests
@@ -79,5 +93,5 @@ elif [ "${1-}" = server ] || [ "${1-}" = agent ]; then
     ! $UNSHARE --cgroup true 2>/dev/null || exec $UNSHARE --cgroup "$0" --in-cgroup-namespace "$@"
     echo "warning: this container is not privileged, so it cannot run pods: add --privileged, or run 'server --disable-agent'" >&2
 fi
-[ "${1-}" != server ] || prepare_server
+[ "${1-}" != server ] || prepare_server "$@"
 exec tini -s -- xebec "$@"

@@ -13,7 +13,7 @@ eventually() {
     local deadline=$((SECONDS + WAIT_TIMEOUT)) output
     until output=$("$@" 2>&1); do
         [ $SECONDS -lt $deadline ] || fail "'$*' timed out; the last attempt printed: $output"
-        sleep 2
+        sleep "${POLL_SECONDS:-2}"
     done
 }
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# image.sh testcontainers|compose...: the image under podman, as testcontainers' k3s module runs it, or as three masters.
+# image.sh testcontainers|compose|timing...: the image under podman, as testcontainers' k3s module runs it, or as three masters.
+# `timing` measures the start of a cluster, and asserts no limit.
 # shellcheck source=common.sh
 . "$(dirname "$0")/common.sh"
 export KUBECONFIG=$TMPDIR/kubeconfig CONTAINERS_CONF=$TMPDIR/containers.conf CONTAINERS_STORAGE_CONF=$TMPDIR/storage.conf
@@ -21,12 +22,12 @@ has_no_zombies() { ! prints '^Z' podman exec "$1" ps -o stat; }
 with_testcontainers() {
     step "The container starts as testcontainers starts k3s"
     podman create --name k3s --privileged --cgroupns host --tmpfs /run --tmpfs /var/run --publish 6443:6443 --env K3S_KUBECONFIG_MODE=644 \
-        "$image" server --disable=traefik --tls-san=localhost
+        --env K3S_URL=https://localhost:6443 --volume /sys/fs/cgroup:/sys/fs/cgroup:rw "$image" server --disable=traefik --tls-san=localhost
     podman cp packaging/examples/hello.yaml k3s:/var/lib/rancher/k3s/server/manifests/
     podman start k3s
     eventually prints 'Node controller sync successful' podman logs k3s
     use k3s
-    prints ' Ready' kubectl --server https://localhost:6443 get nodes
+    prints ' Ready' kubectl --context default --server https://localhost:6443 get nodes
     step "Its manifest is applied, and an image is imported"
     eventually example_responds
     podman exec k3s ctr -n=k8s.io images import /opt/xebec/share/xebec/images/xebec-example.tar
@@ -74,6 +75,25 @@ with_compose() {
     kubectl get configmap without-the-leader
     eventually example_responds
     podman rm --force --all
+}
+
+with_timing() {
+    # shellcheck disable=SC2034
+    local POLL_SECONDS=0.1 start
+    elapsed() { echo "$((($(date +%s%N) - start) / 1000000)) ms: $1"; }
+    step "From podman run to a Ready pod that resolves a Service"
+    rm -f "$KUBECONFIG"
+    start=$(date +%s%N)
+    podman run --detach --name timed --privileged --publish 6443:6443 --volume "$TMPDIR:/output" \
+        "$image" server --write-kubeconfig /output/kubeconfig >/dev/null
+    elapsed "the container runs"
+    eventually test -s "$KUBECONFIG"
+    eventually kubectl create --validate=false -f tests/platforms/resolver.yaml
+    elapsed "the pod is created"
+    kubectl wait pod/resolver --for condition=Ready --timeout "${WAIT_TIMEOUT}s" >/dev/null
+    prints '^resolved' kubectl logs --follow --limit-bytes 8 resolver
+    elapsed "the pod is Ready, and has resolved the Service"
+    podman rm --force --time 0 --volumes timed >/dev/null
 }
 
 load_image
