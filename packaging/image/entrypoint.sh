@@ -3,6 +3,7 @@
 # which reaps orphans.
 set -eu
 DATA=/var/lib/xebec
+K3S_IMAGES=/var/lib/rancher/k3s/agent/images
 CGROUPS=/sys/fs/cgroup
 # By their paths, because this shell prefers its own applets.
 mount() { /opt/xebec/libexec/mount -n "$@"; }
@@ -52,8 +53,21 @@ prepare_node() {
     # For local volumes. The kernel creates loop devices on demand, but only in the host's /dev.
     for number in $(seq 0 127); do [ -e "/dev/loop$number" ] || mknod -m 600 "/dev/loop$number" b 7 "$number"; done
     link /opt/xebec/share/xebec/images/xebec-example.tar $DATA/agent/images/xebec-example.tar
-    for archive in /var/lib/rancher/k3s/agent/images/*; do [ ! -f "$archive" ] || link "$archive" "$DATA/agent/images/${archive##*/}"; done
+    link_k3s_images
     [ ! -f /etc/rancher/k3s/registries.yaml ] || link /etc/rancher/k3s/registries.yaml /etc/xebec/registries.yaml
+}
+
+# The volume may have the links of an earlier container. Xebec does not read k3s' lists of images to pull.
+link_k3s_images() {
+    for archive in "$DATA"/agent/images/*; do
+        case $(readlink "$archive") in "$K3S_IMAGES"/*) [ -e "$archive" ] || rm "$archive" ;; esac
+    done
+    for archive in "$K3S_IMAGES"/*; do
+        case $archive in
+        *.txt) echo "warning: $archive is not used" >&2 ;;
+        *) [ ! -f "$archive" ] || link "$archive" "$DATA/agent/images/${archive##*/}" ;;
+        esac
+    done
 }
 
 # link TARGET PATH, unless something is there.
@@ -62,16 +76,18 @@ link() {
     [ -e "$2" ] || [ -L "$2" ] || ln -s "$1" "$2" || echo "warning: $1 is not used" >&2
 }
 
-may_have_token() {
-    for argument; do case $argument in --token* | -t* | --config* | -c*) return 0 ;; esac; done
-    [ -n "${XEBEC_TOKEN-}${K3S_TOKEN-}${K3S_TOKEN_FILE-}${K3S_CONFIG_FILE-}" ]
+# Testcontainers for Python sets K3S_URL to the name that it also gives in --tls-san, and sets no token.
+has_own_url() {
+    [ -z "${XEBEC_TOKEN-}${K3S_TOKEN-}${K3S_TOKEN_FILE-}${K3S_CONFIG_FILE-}" ] || return 1
+    for argument; do case $argument in --token* | -t* | --config* | -c*) return 1 ;; esac; done
+    for argument; do [ "${K3S_URL-}" != "https://${argument#--tls-san=}:6443" ] || return 0; done
+    return 1
 }
 
 # The paths and the log line are those that the k3s module of testcontainers expects.
 prepare_server() {
-    # The module for Python sets it to the container's own address.
-    if [ -n "${K3S_URL-}" ] && ! may_have_token "$@"; then
-        echo "warning: K3S_URL is ignored, because a master needs a token to join" >&2
+    if has_own_url "$@"; then
+        echo "warning: K3S_URL is ignored, because it names this master and there is no token" >&2
         unset K3S_URL
     fi
     export K3S_KUBECONFIG_OUTPUT="${K3S_KUBECONFIG_OUTPUT:-/etc/rancher/k3s/k3s.yaml}"
