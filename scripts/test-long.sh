@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install platforms node-simulation containerd kubelet upgrade import migrate clients tenants soak load cargo-install vm chaos)
+all=(simulation install platforms arm64 node-simulation containerd kubelet upgrade import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -58,6 +58,7 @@ run_part() {
         PROFILE=quick tests/conformance/test.sh
         ;;
     platforms) tests/platforms/test.sh ;;
+    arm64) tests/platforms/test-arm64.sh ;;
     cargo-install) scripts/build-by-cargo-install.sh && scripts/test.sh --profile "$1" ;;
     node-simulation) SIM_SEEDS=${SIM_SEEDS:-0..10000} scripts/test.sh --profile "$1" ;;
     vm) cargo build --profile quick "${TEST_TARGETS[@]}" && tests/vm/test.sh ;;

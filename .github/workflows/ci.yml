@@ -68,6 +68,7 @@ jobs:
           - simulation
           - install
           - platforms
+          - arm64
           - node-simulation
           - containerd
           - kubelet

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# archive.sh busybox|openrc: the node archive in a root that has only busybox, or as a service of OpenRC with a read-only /usr.
+# archive.sh busybox|openrc|arm64: the node archive in a root that has only busybox, as a service of OpenRC with a read-only /usr,
+# or on an emulated ARM machine.
 # shellcheck source=common.sh
 . "$(dirname "$0")/common.sh"
 root=$TMPDIR/root
 export KUBECONFIG=$root/var/lib/xebec/server/admin.kubeconfig
 # The tests' disk may be nearly full.
 NO_DISK_EVICTION='--eviction-hard=memory.available<10Mi'
+. tests/platforms/arm64.sh
 
 # Makes $root the root of a mount namespace. runc cannot start containers below a chroot.
 boot() {
@@ -23,16 +25,24 @@ boot() {
 }
 inside() { nsenter --mount --target "$machine" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
 
-with_busybox() {
+boot_busybox() {
     install -D "$(command -v busybox)" "$root/bin/busybox"
     chroot "$root" /bin/busybox --install -s /bin
     boot
     inside mount --make-rshared /
+}
+
+start_server() {
+    install -D -t "$root/var/lib/xebec/agent/images" "$root"/opt/xebec/share/xebec/images/*
+    inside /opt/xebec/bin/xebec server "$NO_DISK_EVICTION" "$@" >"$root/var/log/xebec-server.log" 2>&1 &
+}
+
+with_busybox() {
+    boot_busybox
     step "The preflight checks pass"
     inside /opt/xebec/bin/xebec check
     step "The node runs the example and a local volume"
-    install -D -t "$root/var/lib/xebec/agent/images" "$root"/opt/xebec/share/xebec/images/*
-    inside /opt/xebec/bin/xebec server "$NO_DISK_EVICTION" >"$root/var/log/xebec-server.log" 2>&1 &
+    start_server --node-name busybox
     eventually kubectl apply -f packaging/examples/hello.yaml
     eventually example_responds
     eventually prints 'Hello from' curl -sm 5 --noproxy '*' http://198.19.255.2:30080
@@ -93,7 +103,7 @@ with_openrc() {
     step "Nothing is left after the removal"
     inside /opt/bin/xebec uninstall --purge
     for name in etc/init.d/xebec-server etc/xebec opt/bin/xebec var/lib/xebec; do [ ! -e "$root/$name" ] || fail "/$name is left"; done
-    ! pgrep --list-full 'xebec|containerd|supervise' --runstates R,S,D || fail "processes are left"
+    for name in xebec containerd supervise; do ! pgrep --list-full $name --runstates R,S,D || fail "processes are left"; done
 }
 
 "with_$1"

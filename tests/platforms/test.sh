@@ -4,13 +4,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
+. tests/platforms/setup.sh
 
-tools=(podman python3-pip iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps)
-if ! dpkg --status "${tools[@]}" >/dev/null 2>&1; then
-    echo "==> Installing ${tools[*]}"
-    apt-get update -q >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${tools[@]}" >/dev/null
-fi
+install_packages podman python3-pip iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps
 
 # Debian 12's podman-compose cannot give containers fixed addresses.
 [ -d "$TOOLS/podman-compose" ] || python3 -m pip install --quiet --no-compile --target "$TOOLS/podman-compose" podman-compose==1.6.0
@@ -27,15 +23,11 @@ if [ ! -d "$TOOLS/openrc" ]; then
     mv "$root" "$TOOLS/openrc"
 fi
 
-if [ -z "${XEBEC_PACKAGES-}" ]; then
-    export XEBEC_PACKAGES=$CARGO_TARGET_DIR/quick/static
-    rm -rf "$XEBEC_PACKAGES"
-    cargo rustc --profile quick --locked --bin xebec -- -Ctarget-feature=+crt-static -Cstrip=symbols
-    BINARY=$CARGO_TARGET_DIR/quick/xebec OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS='node image' packaging/package.sh
-fi
+[ -n "${XEBEC_PACKAGES-}" ] || pack_test_build 'node image'
 
 status=0
 scripts/sandbox.sh tests/platforms/archive.sh busybox || status=1
 scripts/sandbox.sh tests/platforms/archive.sh openrc || status=1
 scripts/sandbox.sh tests/platforms/image.sh testcontainers compose || status=1
+[ "$(uname -m)" != x86_64 ] || VM_SCENARIOS=image tests/vm/test.sh || status=1
 exit $status

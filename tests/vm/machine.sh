@@ -6,7 +6,7 @@
 DISK=$TOOLS/vm
 
 install_qemu() {
-    local tool updated= tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils)
+    local tool updated= tools=(qemu-system-x86 qemu-utils mmdebstrap debian-archive-keyring e2fsprogs openssh-client iproute2 binutils podman)
     for tool in "${tools[@]}"; do
         # One at a time: QEMU's installation removes a qemu-utils of another version.
         [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$tool" 2>/dev/null)" != installed ] || continue
@@ -32,13 +32,14 @@ make_disk() {
     mmdebstrap --quiet --variant=apt --keyring=/usr/share/keyrings/debian-archive-keyring.gpg --dpkgopt=force-confold \
         --setup-hook="sync-in '$extra' /" \
         --include='linux-image-amd64 initramfs-tools zstd systemd-sysv systemd-resolved libpam-systemd udev dbus apparmor kmod procps' \
-        --include='openssh-server iproute2 e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat' trixie "$root"
+        --include='openssh-server iproute2 e2fsprogs ca-certificates containerd runc containernetworking-plugins nftables socat podman' trixie "$root"
     echo vm >"$root/etc/hostname"
     ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
     chroot "$root" systemctl --quiet enable systemd-networkd systemd-resolved
     # These only lengthen each boot, as do AppArmor's profiles of desktop programs.
     chroot "$root" systemctl --quiet mask apt-daily{,-upgrade}.timer e2scrub_{all.timer,reap.service} ldconfig.service user@0.service \
-        modprobe@{drm,efi_pstore,configfs,fuse}.service {getty@tty1,getty-static,serial-getty@ttyS0}.service
+        modprobe@{drm,efi_pstore,configfs,fuse}.service {getty@tty1,getty-static,serial-getty@ttyS0}.service \
+        podman{,-auto-update,-clean-transient,-restart}.service
     find "$root/etc/apparmor.d" -maxdepth 1 -type f ! -name runc -delete
     cp "$root"/boot/vmlinuz-* "$1/kernel"
     cp "$root"/boot/initrd.img-* "$1/initrd"

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # A master on a virtual machine with Debian 13: systemd's cgroups, SCTP, graceful shutdown, a power cut and a full disk.
 # Then an agent on the same machine, which boots without a master. VM_SCENARIOS=master or VM_SCENARIOS=offline runs one of the two.
+# VM_SCENARIOS=image runs the container image instead, which XEBEC_PACKAGES must hold.
 # It packs the test build, or installs the deb in the folder that XEBEC_PACKAGES names. Run by `make test-long PARTS=vm`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
+. tests/vm/image.sh
 . tests/vm/machine.sh
 . tests/vm/node.sh
 . tests/vm/offline.sh
@@ -161,12 +163,12 @@ export TMPDIR=$MACHINE
 trap '[ $? = 0 ] || { print_journal >&2; fail "the last step was: ${last_step-}"; }' EXIT
 
 step "Preparing the machine" build
-step "Preparing the deb and the example's image" share_files
+[ "$VM_SCENARIOS" = image ] || step "Preparing the deb and the example's image" share_files
 boot
 wait_for_boot
 for scenario in $VM_SCENARIOS; do
     "check_$scenario"
-    step "xebec uninstall --purge" run 'xebec uninstall --purge'
+    [ "$scenario" = image ] || step "xebec uninstall --purge" run 'xebec uninstall --purge'
     wait_until "no file, process, mount, device or rule of Xebec is left" nothing_is_left
 done
 step "Checking that Xebec never panicked" run '! journalctl --no-pager --identifier xebec | grep "panicked at "'

@@ -1,0 +1,17 @@
+# What test.sh and test-arm64.sh do before they enter a sandbox, which has no network.
+# shellcheck shell=bash
+
+install_packages() {
+    ! dpkg --status "$@" >/dev/null 2>&1 || return 0
+    echo "==> Installing $*"
+    apt-get update -q >/dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
+}
+
+# pack_test_build FORMATS: links the test build statically, packs it, and sets XEBEC_PACKAGES.
+pack_test_build() {
+    export XEBEC_PACKAGES=$CARGO_TARGET_DIR/quick/static
+    rm -rf "$XEBEC_PACKAGES"
+    cargo rustc --profile quick --locked --bin xebec -- -Ctarget-feature=+crt-static -Cstrip=symbols
+    BINARY=$CARGO_TARGET_DIR/quick/xebec OUT=$XEBEC_PACKAGES LEVEL=1 FORMATS=$1 packaging/package.sh
+}
