@@ -10,7 +10,8 @@
 use api_client::FormerVolume;
 use api_machinery::{Status, Timestamp};
 use api_server::{
-    HISTORY_SECRETS_PREFIX, KeyRange, Op, Revision, Store, StoreError, Txn, from_store,
+    Entry as StoreEntry, HISTORY_SECRETS_PREFIX, KeyRange, Op, Revision, Store, StoreError, Txn,
+    from_store,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use crate::states::States;
 
 /// All keys of the journal begin with this. It is outside of `/xebec/`, all of which a master of 0.3 reads at its start.
 pub const PREFIX: &str = "/xebec-history/";
+const CHANGES: &str = "changes/";
 pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const ENDPOINTS: (&str, &str) = ("", "endpoints");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
@@ -77,17 +79,83 @@ impl Entry {
     }
 
     fn key(&self) -> Bytes {
-        [PREFIX, "changes/", self.scope(), "/", &self.suffix]
+        [PREFIX, CHANGES, self.scope(), "/", &self.suffix]
             .concat()
             .into()
     }
 
     fn states_key(&self) -> Bytes {
-        match self.change.group_resource() {
-            SECRETS => [HISTORY_SECRETS_PREFIX, &self.suffix].concat().into(),
-            _ => [PREFIX, "objects/", &self.suffix].concat().into(),
-        }
+        states_key(self.change.group_resource() == SECRETS, &self.suffix)
     }
+}
+
+fn states_key(is_secret: bool, suffix: &str) -> Bytes {
+    match is_secret {
+        true => [HISTORY_SECRETS_PREFIX, suffix].concat().into(),
+        false => [PREFIX, "objects/", suffix].concat().into(),
+    }
+}
+
+/// What trimming needs of an [`Entry`]. A full journal is read many times for each entry that is added, so this must stay cheap.
+pub(crate) struct Summary {
+    pub id: u64,
+    pub time: Timestamp,
+    pub weight: u64,
+    is_secret: bool,
+    /// `NAMESPACE/SUFFIX`.
+    path: Box<str>,
+}
+
+impl Summary {
+    fn decode(stored: &StoreEntry) -> Option<Self> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct EntryFields<'a> {
+            #[serde(borrow)]
+            change: ChangeFields<'a>,
+            states_bytes: u64,
+        }
+        #[derive(Deserialize)]
+        struct ChangeFields<'a> {
+            time: Timestamp,
+            group: &'a str,
+            resource: &'a str,
+        }
+        let EntryFields {
+            change,
+            states_bytes,
+        } = serde_json::from_str(str::from_utf8(&stored.value).ok()?).ok()?;
+        let path = stored.key.get(PREFIX.len() + CHANGES.len()..)?;
+        Some(Self {
+            id: stored.create_revision,
+            time: change.time,
+            weight: ENTRY_BYTES + states_bytes,
+            is_secret: (change.group, change.resource) == SECRETS,
+            path: str::from_utf8(path).ok()?.into(),
+        })
+    }
+
+    pub fn scope(&self) -> &str {
+        self.path.split_once('/').unwrap_or_default().0
+    }
+
+    pub fn keys(&self) -> [Bytes; 2] {
+        let (_, suffix) = self.path.split_once('/').unwrap_or_default();
+        [
+            [PREFIX, CHANGES, &self.path].concat().into(),
+            states_key(self.is_secret, suffix),
+        ]
+    }
+}
+
+/// All entries, in the order of their keys. Each page is read at the newest revision, which is several times faster than an older one.
+pub(crate) async fn summaries(store: &dyn Store) -> Result<Vec<Summary>, Status> {
+    let (mut scan, mut all) = (Scan::new(store, &[]), Vec::new());
+    while let Some(page) = scan.next_stored().await? {
+        all.extend(page.iter().filter_map(Summary::decode));
+        scan.revision = 0;
+    }
+    Ok(all)
 }
 
 pub(crate) fn puts(entry: &Entry, states: Bytes) -> Vec<Op> {
@@ -120,11 +188,10 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     }
 }
 
-pub(crate) async fn delete(store: &dyn Store, entries: &[Entry]) -> Result<(), Status> {
+/// `entries` has the two keys of each.
+pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Result<(), Status> {
     for entries in entries.chunks(DELETIONS_PER_TXN) {
-        let keys = entries
-            .iter()
-            .flat_map(|entry| [entry.key(), entry.states_key()]);
+        let keys = entries.as_flattened().iter().cloned();
         let then = keys.map(|key| Op::Delete { key }).collect();
         store
             .txn(Txn {
@@ -147,7 +214,7 @@ pub(crate) struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Of the whole journal if `scopes` is empty.
     pub fn new(store: &'a dyn Store, scopes: &[&str]) -> Self {
-        let range = |below: &str| KeyRange::prefix(format!("{PREFIX}changes/{below}").as_bytes());
+        let range = |below: &str| KeyRange::prefix(format!("{PREFIX}{CHANGES}{below}").as_bytes());
         let ranges = match scopes {
             [] => vec![range("")],
             _ => scopes
@@ -162,7 +229,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, Status> {
+    async fn next_stored(&mut self) -> Result<Option<Vec<StoreEntry>>, Status> {
         let Some(range) = self.ranges.pop() else {
             return Ok(None);
         };
@@ -179,7 +246,14 @@ impl<'a> Scan<'a> {
             let start = [&last.key[..], b"\0"].concat().into();
             self.ranges.push(KeyRange { start, ..range });
         }
-        let entries = page.entries.iter().filter_map(|stored| {
+        Ok(Some(page.entries))
+    }
+
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, Status> {
+        let Some(page) = self.next_stored().await? else {
+            return Ok(None);
+        };
+        let entries = page.iter().filter_map(|stored| {
             let mut entry: Entry = serde_json::from_slice(&stored.value).ok()?;
             entry.change.id = stored.create_revision;
             Some(entry)
@@ -202,9 +276,38 @@ impl<'a> Scan<'a> {
         let mut count = 0;
         while let Some(mut page) = self.next_page().await? {
             page.retain(&test);
-            delete(self.store, &page).await?;
+            let keys = page
+                .iter()
+                .map(|entry| [entry.key(), entry.states_key()])
+                .collect();
+            delete(self.store, keys).await?;
             count += page.len();
         }
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_summary_agrees_with_its_entry(
+            (group, resource) in select(vec![NAMESPACES, SECRETS, CRDS, ("example.com", "secrets")]),
+            namespace in "[a-z-]{0,3}", name in "[a-z-]{1,3}", user in ".*", second in 0..1_i64 << 32, states_bytes in 0..1_u64 << 24,
+        ) {
+            let time = Timestamp::from_second(second).unwrap();
+            let change = Change { group: group.into(), resource: resource.into(), namespace, name, user, time, ..Change::default() };
+            let entry = Entry { change, suffix: Entry::new_suffix(time), states_bytes, ..Entry::default() };
+            let value = serde_json::to_vec(&entry).unwrap().into();
+            let stored = StoreEntry { key: entry.key(), value, create_revision: 7, mod_revision: 8, lease: 0 };
+            let summary = Summary::decode(&stored).unwrap();
+            prop_assert_eq!((summary.id, summary.time, summary.weight, summary.scope()), (7, time, entry.weight(), entry.scope()));
+            prop_assert_eq!(summary.keys(), [entry.key(), entry.states_key()]);
+        }
     }
 }

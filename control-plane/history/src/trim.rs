@@ -1,13 +1,13 @@
 //! Keeps the journal within its limits. Every master trims it when it has added much; only the leader drops entries for their age.
 
-use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api_machinery::{Status, Timestamp};
+use bytes::Bytes;
 use health::{Check, ClockSteps};
 
-use crate::journal::{self, Entry, Scan};
+use crate::journal::{self, Summary};
 use crate::retention::{Weighed, excess};
 use crate::{History, Pause, Space};
 
@@ -95,29 +95,24 @@ impl History {
 
     async fn trim(&self, limit: u64, oldest: Option<Timestamp>) -> Result<(), Status> {
         let store = self.host().store();
-        let is_expired = |entry: &Entry| oldest.is_some_and(|oldest| entry.change.time < oldest);
-        let mut namespaces = HashMap::<String, Vec<Weighed>>::new();
-        let mut scan = Scan::new(store, &[]);
-        while let Some(page) = scan.next_page().await? {
-            let (expired, kept): (Vec<_>, Vec<_>) = page.into_iter().partition(is_expired);
-            journal::delete(store, &expired).await?;
-            for entry in kept {
-                let weighed = Weighed {
-                    id: entry.change.id,
-                    bytes: entry.weight(),
-                };
-                namespaces
-                    .entry(entry.scope().to_owned())
-                    .or_default()
-                    .push(weighed);
-            }
-        }
-        let dropped = excess(namespaces.into_values().collect(), limit);
-        if !dropped.is_empty() {
-            Scan::new(store, &[])
-                .delete(|entry| dropped.binary_search(&entry.change.id).is_ok())
-                .await?;
-        }
-        Ok(())
+        let keys = keys_to_delete(&journal::summaries(store).await?, limit, oldest);
+        journal::delete(store, keys).await
     }
+}
+
+/// The entries of one namespace must be adjacent.
+fn keys_to_delete(entries: &[Summary], limit: u64, oldest: Option<Timestamp>) -> Vec<[Bytes; 2]> {
+    let is_expired = |entry: &Summary| oldest.is_some_and(|oldest| entry.time < oldest);
+    let weigh = |namespace: &[Summary]| {
+        let kept = namespace.iter().filter(|entry| !is_expired(entry));
+        kept.map(|entry| Weighed {
+            id: entry.id,
+            bytes: entry.weight,
+        })
+        .collect()
+    };
+    let namespaces = entries.chunk_by(|one, next| one.scope() == next.scope());
+    let dropped = excess(namespaces.map(weigh).collect(), limit);
+    let goes = |entry: &&Summary| is_expired(entry) || dropped.binary_search(&entry.id).is_ok();
+    entries.iter().filter(goes).map(Summary::keys).collect()
 }
