@@ -100,12 +100,17 @@ async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, St
     let Some(crd) = newest(core, name).await? else {
         return Ok(true);
     };
+    let spec = crd.object.parse();
+    // Another server may have finished meanwhile, and the CRD may have been created again or restored.
+    if !is_needed(&spec) || crd.cache.len() > 0 {
+        return Ok(false);
+    }
     let why = (
         "False",
         "InstanceDeletionCompleted",
         "removed all instances",
     );
-    finish(backend, &crd.object, &crd.object.parse(), why).await
+    finish(backend, &crd.object, &spec, why).await
 }
 
 async fn newest(core: &Core, name: &str) -> Result<Option<Arc<CrdInfo>>, Status> {
