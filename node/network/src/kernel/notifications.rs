@@ -9,7 +9,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 use tokio::time::{Instant, sleep_until};
 
-use super::conntrack::messages;
+use super::conntrack::{find, messages};
 use super::netlink::socket_error;
 use crate::error::NetworkError;
 
@@ -19,6 +19,11 @@ const BUFFER_BYTES: usize = 16 << 20;
 const RESYNC_PERIOD: Duration = Duration::from_secs(30);
 /// Changes come in bursts: the comparison waits this long after the first.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+/// The same for the changes that every pod's start and end make. A comparison lists all devices, so it costs more with each pod.
+const POD_DEBOUNCE: Duration = Duration::from_secs(3);
+/// The attribute of a netconf message with the device's index, which is negative for `all` and `default`.
+const NETCONFA_IFINDEX: u16 = 1;
+const RTM_DELNETCONF: u16 = libc::RTM_NEWNETCONF + 1;
 
 /// A socket that is a member of multicast groups.
 pub(crate) struct Notifications(TokioSocket);
@@ -86,13 +91,24 @@ impl LinkWatch {
             tokio::select! {
                 () = sleep_until(self.due) => break,
                 received = self.notifications.next() => {
-                    if received.is_none_or(|bytes| messages(&bytes).any(|m| self.counts(m))) {
-                        self.due = self.due.min(Instant::now() + DEBOUNCE);
+                    if let Some(wait) = self.wait_after(received) {
+                        self.due = self.due.min(Instant::now() + wait);
                     }
                 }
             }
         }
         self.due = Instant::now() + RESYNC_PERIOD;
+    }
+
+    /// None if the datagram calls for no comparison.
+    fn wait_after(&self, received: Received) -> Option<Duration> {
+        let Some(bytes) = received else {
+            return Some(DEBOUNCE);
+        };
+        messages(&bytes)
+            .filter(|message| self.counts(*message))
+            .map(debounce)
+            .min()
     }
 
     fn counts(&self, (kind, payload): (u16, &[u8])) -> bool {
@@ -105,5 +121,75 @@ impl LinkWatch {
         let device = payload.get(4..).and_then(<[u8]>::first_chunk);
         !is_neighbour
             || device.is_some_and(|bytes| self.neighbours_of.contains(&u32::from_ne_bytes(*bytes)))
+    }
+}
+
+/// How long the comparison may wait after this notification.
+fn debounce((kind, payload): (u16, &[u8])) -> Duration {
+    let attribute = |header_bytes, wanted| find(payload.get(header_bytes..)?, wanted);
+    let comes_with_pods = match kind {
+        libc::RTM_NEWLINK | libc::RTM_DELLINK => {
+            attribute(16, libc::IFLA_IFNAME).is_some_and(is_named_by_cni)
+        }
+        // `struct ifaddrmsg` has the scope after three bytes.
+        libc::RTM_NEWADDR | libc::RTM_DELADDR => payload.get(3) == Some(&libc::RT_SCOPE_LINK),
+        // Each device has IPv6 routes to link-local and multicast addresses.
+        libc::RTM_NEWROUTE | libc::RTM_DELROUTE => {
+            matches!(attribute(12, libc::RTA_DST), Some(to @ ([0xfe, 0x80, ..] | [0xff, ..])) if to.len() == 16)
+        }
+        libc::RTM_NEWNETCONF | RTM_DELNETCONF => {
+            let device = attribute(4, NETCONFA_IFINDEX).and_then(<[u8]>::first_chunk);
+            device.is_some_and(|bytes| i32::from_ne_bytes(*bytes) > 0)
+        }
+        _ => false,
+    };
+    if comes_with_pods {
+        POD_DEBOUNCE
+    } else {
+        DEBOUNCE
+    }
+}
+
+/// CNI plugins name a pod's device `veth` and eight hexadecimal digits.
+fn is_named_by_cni(name: &[u8]) -> bool {
+    matches!(name.strip_prefix(b"veth"), Some([digits @ .., 0]) if digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testbed::{self, Namespace};
+
+    #[test]
+    fn only_the_changes_that_pods_make_wait_longer() {
+        if let Some(reason) = testbed::missing(&["ip"]) {
+            return skip::because(&reason);
+        }
+        let node = Namespace::new();
+        let pod = "ip link add veth0123abcd up type veth peer name veth4567abcd && ip link set veth4567abcd up";
+        for (script, expected) in [
+            (pod, POD_DEBOUNCE),
+            ("ip link delete veth0123abcd", POD_DEBOUNCE),
+            ("ip link add veth0 type veth peer name uplink", DEBOUNCE),
+            ("ip address add 192.0.2.1/24 dev uplink", DEBOUNCE),
+            ("ip route add blackhole fd42::/64", DEBOUNCE),
+            ("echo 0 >$FORWARD; echo 1 >$FORWARD", DEBOUNCE),
+        ] {
+            let shortest = node.block_on(move || async move {
+                let mut watch = LinkWatch::new().unwrap();
+                let mut shell = std::process::Command::new("sh");
+                shell
+                    .args(["-c", script])
+                    .env("FORWARD", "/proc/sys/net/ipv4/ip_forward");
+                assert!(shell.status().unwrap().success(), "{script}");
+                let received =
+                    std::iter::from_fn(|| watch.notifications.waiting()).collect::<Vec<_>>();
+                received
+                    .into_iter()
+                    .filter_map(|received| watch.wait_after(received))
+                    .min()
+            });
+            assert_eq!(shortest, Some(expected), "{script}");
+        }
     }
 }
