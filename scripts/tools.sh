@@ -17,3 +17,11 @@ cargo_tool() {
     # Compiling it takes minutes, even unoptimised.
     from_conda "cargo-$1" || cargo install --locked --debug "cargo-$1" --root "$TOOLS/cargo-$1"
 }
+
+# install_packages NAME...: installs Debian's packages, unless all are there.
+install_packages() {
+    ! dpkg --status "$@" >/dev/null 2>&1 || return 0
+    echo "==> Installing $*"
+    apt-get update -q >/dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
+}

@@ -18,11 +18,7 @@ ginkgo=$(dirname "$E2E_TEST")/ginkgo
 archives=("${E2E_IMAGES-}"/*.tar)
 [[ -n ${E2E_IMAGES-} && -f ${archives[0]} ]] || fail "E2E_IMAGES must name a folder with the suite's images as docker archives (*.tar)"
 
-if ! command -v skopeo >/dev/null; then
-    echo "==> Installing skopeo"
-    apt-get update -q >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends skopeo >/dev/null
-fi
+command -v skopeo >/dev/null || install_packages skopeo
 [ -n "${XEBEC_SANDBOX-}" ] || exec scripts/sandbox.sh tests/conformance/test.sh
 
 HA_DIR=$XEBEC_SANDBOX

@@ -1,13 +1,6 @@
 # What test.sh and test-arm64.sh do before they enter a sandbox, which has no network.
 # shellcheck shell=bash
 
-install_packages() {
-    ! dpkg --status "$@" >/dev/null 2>&1 || return 0
-    echo "==> Installing $*"
-    apt-get update -q >/dev/null
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
-}
-
 # pack_test_build FORMATS: links the test build statically, packs it, and sets XEBEC_PACKAGES.
 pack_test_build() {
     export XEBEC_PACKAGES=$CARGO_TARGET_DIR/quick/static
