@@ -6,6 +6,8 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
 mod blobs;
+#[cfg(test)]
+mod full_disk_test;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,6 +96,7 @@ impl Engine {
             let options = family_options(family, &cache);
             ColumnFamilyDescriptor::new(family.name(), options)
         });
+        let families = families.into_iter().chain([default_family()]);
         let db = DB::open_cf_descriptors(&options, path, families).map_err(failed)?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
@@ -193,6 +196,9 @@ impl Engine {
 
     /// Makes everything written so far durable.
     pub fn flush(&self) -> Result<(), EngineError> {
+        // This fails while RocksDB waits for space. So would the flush, but it would also queue a job that takes a second, and
+        // RocksDB resumes only once that queue is empty: a caller that retries would keep it stopped forever.
+        self.commit(&WriteSet::default())?;
         let handles: Vec<_> = Family::ALL
             .iter()
             .map(|family| self.family(*family))
@@ -293,6 +299,14 @@ impl<'a> Bulk<'a> {
     pub fn finish(mut self) -> Result<(), EngineError> {
         self.write()
     }
+}
+
+/// It stays empty. But after a flush has found the disk full, RocksDB refuses writes until the largest write buffer of any family
+/// fits on the disk, and the default of 64 MiB is more than the whole reserve.
+fn default_family() -> ColumnFamilyDescriptor {
+    let mut options = Options::default();
+    options.set_write_buffer_size(limits::WRITE_BUFFER_BYTES);
+    ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options)
 }
 
 fn family_options(family: Family, cache: &Cache) -> Options {
