@@ -91,7 +91,7 @@ async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, St
     } else if crd.cache.len() > 0 && somebody_works(&crd).await {
         return Ok(false);
     }
-    remove_all(core, resource).await?;
+    remove_all(core, resource, name).await?;
     if crd.cache.len() > 0 {
         // Finalizers of their own keep them.
         wait_until_empty(&crd).await;
@@ -203,10 +203,33 @@ fn unchecked(_: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-async fn remove_all(core: &Core, resource: &Resource) -> Result<(), Status> {
-    let objects = resource.stored("delete")?.all(&Scope::everything());
-    let options = &DeleteOptions::default();
+/// A server that stalls here must not delete objects that were restored or created after another one had finished. So it deletes
+/// only the versions that it listed before it last saw the CRD terminating.
+async fn remove_all(core: &Core, resource: &Resource, crd_name: &str) -> Result<(), Status> {
+    let mut conflicts = 0;
+    loop {
+        let objects = resource.stored("delete")?.all(&Scope::everything());
+        let crd = newest(core, crd_name).await?;
+        if !crd.is_some_and(|crd| is_needed(&crd.object.parse())) {
+            return Ok(());
+        }
+        match remove(core, resource, &objects).await {
+            Err(status) if status.is_conflict() && conflicts < CONFLICTS_LIMIT => conflicts += 1,
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn remove(
+    core: &Core,
+    resource: &Resource,
+    objects: &[Arc<CachedObject>],
+) -> Result<(), Status> {
     let removals = objects.iter().map(|object| async move {
+        let options = &DeleteOptions {
+            resource_version: Some(object.revision.to_string()),
+            ..DeleteOptions::default()
+        };
         let cx = context(resource, object);
         let name = object.name();
         match verbs::delete_object(core, &cx, resource, name, options, &unchecked).await {
