@@ -331,9 +331,13 @@ fn refused(why: impl Into<String>) -> Status {
 
 fn status(error: Error) -> Status {
     match error {
-        Error::NoLeader | Error::Timeout | Error::LeaderChanged | Error::Stopped => {
-            Status::service_unavailable(error.to_string())
-        }
+        Error::NoLeader
+        | Error::Timeout
+        | Error::TimeoutLeaderFailed
+        | Error::TimeoutConnectionLost
+        | Error::TimeoutApplied
+        | Error::LeaderChanged
+        | Error::Stopped => Status::service_unavailable(error.to_string()),
         Error::NotEnoughStarted => Status::service_unavailable(
             "another master is still joining, or too many masters are down",
         ),
