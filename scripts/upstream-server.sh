@@ -31,7 +31,8 @@ END
 etcd_url=http://127.0.0.1:$etcd_port
 etcd --data-dir etcd --listen-client-urls "$etcd_url" --advertise-client-urls "$etcd_url" --listen-peer-urls http://127.0.0.1:0 \
     --initial-cluster default=http://localhost:2380 &
-kube-apiserver --etcd-servers "$etcd_url" --bind-address 127.0.0.1 --secure-port "$port" --advertise-address 192.0.2.1 \
+# With WatchList, a watch from version 0 fails unless etcd is at least 3.4.31 or 3.5.13.
+kube-apiserver --feature-gates WatchList=false --etcd-servers "$etcd_url" --bind-address 127.0.0.1 --secure-port "$port" --advertise-address 192.0.2.1 \
     --endpoint-reconciler-type none --tls-cert-file tls.crt --tls-private-key-file tls.key --token-auth-file tokens.csv \
     --authorization-mode Node,RBAC --service-cluster-ip-range 10.43.0.0/16 --service-account-issuer https://kubernetes.default.svc \
     --service-account-key-file service-account.key --service-account-signing-key-file service-account.key &
