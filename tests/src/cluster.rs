@@ -342,7 +342,7 @@ pub fn binary() -> Result<PathBuf> {
 }
 
 /// The commits of all releases, oldest first.
-pub const RELEASES: [&str; 3] = ["3386ab4", "e5104f9", "118910e"];
+pub const RELEASES: [&str; 4] = ["3386ab4", "e5104f9", "118910e", "6a710e88"];
 
 /// The binary of the last release, from which a running cluster is upgraded.
 pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{Cluster, Kubectl, contains, eventually, repository};
+use tests::{Cluster, Kubectl, contains, eventually, repository, xebec};
 
 /// What two busy cores may take for anything in here.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,15 +48,27 @@ fn a_master_of_0_1_opens_whole_and_goes_on() -> Result<()> {
 
 #[test]
 fn a_master_of_0_2_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
-    opens_with_its_snapshot("e5104f9")
+    opens_with_its_snapshot("e5104f9", |_| Ok(()))
 }
 
 #[test]
 fn a_master_of_0_3_and_its_snapshot_open_whole_and_go_on() -> Result<()> {
-    opens_with_its_snapshot("118910e")
+    opens_with_its_snapshot("118910e", |_| Ok(()))
 }
 
-fn opens_with_its_snapshot(release: &str) -> Result<()> {
+/// Its master has a value in a blob file, and the deletion of a Secret in its journal. A journal forgets nothing in the first hour.
+#[test]
+fn a_master_of_0_4_and_its_snapshot_open_whole_with_their_journal() -> Result<()> {
+    opens_with_its_snapshot("6a710e88", |kubectl| {
+        xebec(
+            kubectl.kubeconfig(),
+            &["undo", "-n=harbour", "secret/deleted", "--yes"],
+        )?;
+        kubectl.run("get secret deleted -n harbour").map(drop)
+    })
+}
+
+fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()>) -> Result<()> {
     let opened = Cluster::from_archive(&file(&format!("{release}/server-data.tar.xz")))?;
     let token = std::fs::read_to_string(opened.data_dir().join("server/token"))?;
     let snapshot = tempfile::NamedTempFile::new()?;
@@ -68,6 +80,7 @@ fn opens_with_its_snapshot(release: &str) -> Result<()> {
     for cluster in [opened, restored] {
         let kubectl = cluster.kubectl()?;
         everything_is_there(&kubectl, release)?;
+        verify(&kubectl)?;
         kubectl.run("delete boats.harbour.example --all -n harbour --timeout=60s")?;
     }
     Ok(())

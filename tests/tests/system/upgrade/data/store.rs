@@ -1,11 +1,11 @@
-//! The data directory and the snapshots of `xebec store` 0.1.0 and 0.3.0.
+//! The data directory and the snapshots of `xebec store` in each release that changed them.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::{Etcdctl, Process, binary, eventually, free_port, released_at, run};
+use tests::{Etcdctl, Process, binary, eventually, free_port, released, run};
 
 use super::{WAIT_TIMEOUT, file, unpacked};
 
@@ -26,20 +26,23 @@ fn a_store_of_0_1_and_its_snapshots_open_whole() -> Result<()> {
 }
 
 #[test]
-fn a_store_of_0_3_opens_whole_with_its_users() -> Result<()> {
-    let directory = data_of("118910e")?;
-    has_all_keys(
-        &directory.path().join("store"),
-        "118910e",
-        " --user=root:example",
-    )
+fn the_stores_of_0_3_and_0_4_open_whole_with_their_users() -> Result<()> {
+    for release in ["118910e", "6a710e88"] {
+        let directory = data_of(release)?;
+        has_all_keys(
+            &directory.path().join("store"),
+            release,
+            " --user=root:example",
+        )?;
+    }
+    Ok(())
 }
 
 /// Each version in turn reads the large values of those before it, and adds one.
 #[test]
-fn blob_files_survive_a_rollback_to_0_3_and_the_next_upgrade() -> Result<()> {
+fn blob_files_survive_a_rollback_and_the_next_upgrade() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let Some(older) = released_at("118910e", &directory)? else {
+    let Some(older) = released(&directory)? else {
         return Ok(());
     };
     let data = directory.path().join("store");
