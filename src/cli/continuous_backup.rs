@@ -56,8 +56,8 @@ pub struct MomentArgs {
 
 fn retention(text: &str) -> Result<Duration, &'static str> {
     let retention =
-        super::state::parse_duration(text).filter(|retention| retention.as_secs() >= 60);
-    retention.ok_or("expected a duration of at least a minute, such as 30m or 168h")
+        super::state::parse_duration_with_days(text).filter(|retention| retention.as_secs() >= 60);
+    retention.ok_or("expected a duration of at least a minute, such as 30m or 7d")
 }
 
 fn target(text: &str) -> Result<Target, &'static str> {

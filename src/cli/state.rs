@@ -132,6 +132,12 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         .ok()
 }
 
+/// Like [`parse_duration`], and also `7d`. It is for the flags that no upstream program has.
+pub fn parse_duration_with_days(text: &str) -> Option<Duration> {
+    let duration = component_helpers::parse_duration_with_days(text).ok()?;
+    duration.try_into().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -66,6 +66,20 @@ pub fn parse_duration(text: &str) -> Result<SignedDuration, DurationError> {
     Ok(SignedDuration::from_nanos(total))
 }
 
+/// Reads Go's durations, and those that begin with whole days: `7d`, `1d12h`. It is for Xebec's own settings, not for upstream's.
+///
+/// # Errors
+/// For anything else.
+pub fn parse_duration_with_days(text: &str) -> Result<SignedDuration, DurationError> {
+    let (days, rest) = digits(text);
+    let hours = days.parse::<u32>().ok().map(|days| u64::from(days) * 24);
+    match hours.zip(rest.strip_prefix('d')) {
+        Some((hours, rest)) => parse_duration(&format!("{hours}h{rest}"))
+            .map_err(|_| DurationError::Invalid(text.into())),
+        None => parse_duration(text),
+    }
+}
+
 /// `metav1.Duration`, as Go writes it: `1m15.5s`, `250ms`, `0s`.
 pub fn format_duration(duration: SignedDuration) -> String {
     const SMALL: [(u128, &str); 3] = [(1_000_000, "ms"), (1000, "µs"), (1, "ns")];

@@ -16,7 +16,9 @@ pub mod resource;
 
 pub use boolean::{parse_bool, query_bool};
 pub use cron::{Schedule, ScheduleError, is_time_zone};
-pub use duration::{DurationError, format_duration, parse_duration, parse_strfmt_duration};
+pub use duration::{
+    DurationError, format_duration, parse_duration, parse_duration_with_days, parse_strfmt_duration,
+};
 pub use operator::Operator;
 pub use qos::{QosClass, compute_pod_qos, pod_qos};
 pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};

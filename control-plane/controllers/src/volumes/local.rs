@@ -185,7 +185,8 @@ impl Local {
                 let waiting = volumes.by_index(TO_DELETE, node).into_iter();
                 waiting.for_each(|volume| keys.add(ObjectKey::of(volume.as_ref())));
             }
-            if is_back || has_capacity {
+            // A claim may wait until the node no longer keeps the volume of its predecessor.
+            if is_back || has_capacity || has_news {
                 let waiting = claims.by_index(TO_PROVISION, node).into_iter();
                 waiting.for_each(|claim| keys.add(ObjectKey::of(claim.as_ref())));
             }
@@ -202,6 +203,10 @@ impl Local {
         let begins =
             format!("External provisioner is provisioning volume for claim \"{namespace}/{name}\"");
         record(EventType::Normal, "Provisioning", begins);
+        if let Err(failure) = choice::check_keep_seconds(class) {
+            let message = format!("{failure}; the default applies");
+            record(EventType::Warning, "InvalidAnnotation", message);
+        }
         let failure = match self.make(claim, class).await {
             Ok(volume) => {
                 match self.context.client.create(None, &volume).await {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_client::storage::{self, local::KEEP_DELETED};
-use component_helpers::parse_duration;
+use component_helpers::parse_duration_with_days;
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm,
@@ -39,15 +39,20 @@ pub(super) fn keep_seconds(
     }
 }
 
+/// Fails if the class has an annotation that will be ignored when its volumes are deleted.
+pub(super) fn check_keep_seconds(class: &StorageClass) -> Result<(), AgentError> {
+    parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass").map(drop)
+}
+
 fn parse_keep_seconds(text: Option<&str>, kind: &str) -> Result<u64, AgentError> {
     let Some(text) = text else {
         return Ok(DEFAULT_KEEP_SECONDS);
     };
-    let duration = parse_duration(text).ok();
+    let duration = parse_duration_with_days(text).ok();
     let seconds = duration.and_then(|duration| u64::try_from(duration.as_secs()).ok());
     seconds.ok_or_else(|| {
         AgentError::of_all(format!(
-            "annotation {KEEP_DELETED} of the {kind} is {text:?}: it must be a duration such as 72h, or 0"
+            "annotation {KEEP_DELETED} of the {kind} is {text:?}: it must be a duration such as 12h or 7d, or 0"
         ))
     })
 }
@@ -69,7 +74,6 @@ pub(super) fn wanted(
             "a local volume cannot be made from a snapshot or another claim",
         ));
     }
-    parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass")?;
     let parameters = class.parameters.clone().unwrap_or_default();
     if let Some(name) = parameters
         .keys()
@@ -183,7 +187,12 @@ mod tests {
                 "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
             json_patch::merge(&mut claim["spec"], &spec);
             let claim = serde_json::from_value(claim).expect("a claim");
-            let found = wanted(&claim, &class(json!({ "parameters": parameters })));
+            let metadata =
+                json!({"annotations": {KEEP_DELETED: "an invalid duration stops no claim"}});
+            let found = wanted(
+                &claim,
+                &class(json!({"metadata": metadata, "parameters": parameters})),
+            );
             let found = found.map_err(|failure| failure.to_string());
             let expect = expect.map(|(fs_type, block)| CreateVolumeRequest {
                 handle: "pvc-u".into(),
@@ -233,7 +242,8 @@ mod tests {
         check(None, Some(86_400));
         check(Some("0"), Some(0));
         check(Some("1h30m"), Some(5400));
-        for invalid in ["", "7d", "-1h", "false"] {
+        check(Some("7d"), Some(604_800));
+        for invalid in ["", "1w", "-1h", "false"] {
             check(Some(invalid), None);
         }
     }
