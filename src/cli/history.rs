@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use history::Limits;
-use history::api::Query;
+use history::api::{ObjectFilter, Query};
 use jiff::Timestamp;
 
-use super::state::parse_duration;
+use super::state::parse_duration_with_days;
 use super::{ClusterArgs, Output};
 
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -19,7 +19,7 @@ const QUOTA_FRACTION: u64 = 8;
 #[derive(Args, Debug, Clone, Default)]
 pub struct JournalArgs {
     /// How long changes and deleted objects are kept for `xebec history` and `xebec undo`; 0 turns the journal off and empties it.
-    /// Use the same value on all masters [default: 168h].
+    /// Use the same value on all masters [default: 7d].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     history_retention: Option<Duration>,
     /// Size above which the journal drops old changes, first those of the busiest namespaces [default: 256Mi, or an eighth of a
@@ -44,26 +44,30 @@ impl JournalArgs {
 }
 
 fn duration(text: &str) -> Result<Duration> {
-    parse_duration(text).context("expected a duration such as 90m or 48h")
+    parse_duration_with_days(text).context("expected a duration such as 90m, 48h or 7d")
 }
 
 fn since(text: &str) -> Result<Timestamp> {
-    let ago = parse_duration(text).and_then(|ago| Timestamp::now().checked_sub(ago).ok());
+    let ago = parse_duration_with_days(text).and_then(|ago| Timestamp::now().checked_sub(ago).ok());
     ago.or_else(|| text.parse().ok())
-        .context("expected a duration such as 48h, or a time such as 2030-01-02T15:04:05Z")
+        .context("expected a duration such as 90m or 2d, or a time such as 2030-01-02T15:04:05Z")
 }
 
 /// Which changes a command is about.
 #[derive(Args, Debug, Clone)]
 pub struct TargetArgs {
-    /// An object as kubectl takes it, such as deployment/web or `deploy web`.
-    #[arg(value_name = "TYPE[/NAME]")]
-    resource: Option<String>,
-    /// The object's name, if the type has none.
-    name: Option<String>,
-    /// One change, by the ID that `xebec history` shows.
-    #[arg(long, value_name = "ID")]
-    change: Option<u64>,
+    /// Objects as kubectl takes them, such as `deployment/web service/web`, `deploy web` or `deploy,svc`.
+    #[arg(value_name = "TYPE[/NAME]", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    objects: Vec<String>,
+    /// A change, by the ID that `xebec history` shows. Separate several with commas.
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    change: Vec<u64>,
+    /// The changes since this long ago (90m, 2d), or since this time (2030-01-02T15:04:05Z).
+    #[arg(long, value_name = "WHEN", value_parser = since)]
+    since: Option<Timestamp>,
+    /// Only the changes of this user, such as kubernetes-admin or system:serviceaccount:NAMESPACE:NAME.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    user: Option<String>,
     /// The namespace [default: that of the kubeconfig's context].
     #[arg(long, short, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub namespace: Option<String>,
@@ -71,24 +75,37 @@ pub struct TargetArgs {
 
 impl TargetArgs {
     pub fn query(&self) -> Result<Query> {
-        let (resource, name) = match self
-            .resource
-            .as_deref()
-            .and_then(|both| both.split_once('/'))
-        {
-            Some((resource, name)) => {
-                anyhow::ensure!(self.name.is_none(), "name only one object");
-                (Some(resource.to_owned()), Some(name.to_owned()))
-            }
-            None => (self.resource.clone(), self.name.clone()),
-        };
         Ok(Query {
-            resource,
-            name,
-            change: self.change,
+            objects: object_filters(&self.objects)?,
+            changes: self.change.clone(),
+            since: self.since,
+            user: self.user.clone(),
             ..Query::default()
         })
     }
+}
+
+/// kubectl takes `TYPE/NAME...`, or `TYPE [NAME...]`.
+fn object_filters(words: &[String]) -> Result<Vec<ObjectFilter>> {
+    let with_slash = words.iter().filter(|word| word.contains('/')).count();
+    ensure!(
+        with_slash == 0 || with_slash == words.len(),
+        "name objects either as TYPE/NAME TYPE/NAME, or as TYPE NAME NAME"
+    );
+    let filters = match words {
+        [types, names @ ..] if with_slash == 0 && !names.is_empty() => Vec::from_iter(
+            names
+                .iter()
+                .map(|name| ObjectFilter::parse(&format!("{types}/{name}"))),
+        ),
+        _ => Vec::from_iter(words.iter().map(|word| ObjectFilter::parse(word))),
+    };
+    let is_whole = |one: &ObjectFilter| !one.types.is_empty() && one.name.as_deref() != Some("");
+    ensure!(
+        filters.iter().all(is_whole),
+        "an object needs a type and a name, as in deployment/web"
+    );
+    Ok(filters)
 }
 
 #[derive(Args, Debug, Clone)]
@@ -98,9 +115,6 @@ pub struct HistoryArgs {
     /// The whole cluster, with deleted namespaces and what is outside of all namespaces.
     #[arg(long, short = 'A', conflicts_with = "namespace")]
     pub all_namespaces: bool,
-    /// Only changes since this long ago (90m), or since this time (2030-01-02T15:04:05Z).
-    #[arg(long, value_name = "WHEN", value_parser = since)]
-    pub since: Option<Timestamp>,
     /// Show the newest changes up to this number; 0 shows all.
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     pub limit: usize,
@@ -127,6 +141,9 @@ pub struct HistoryArgs {
 pub struct UndoArgs {
     #[command(flatten)]
     pub target: TargetArgs,
+    /// With --since, the whole cluster. This is the default if neither an object nor a namespace is named.
+    #[arg(long, short = 'A', conflicts_with = "namespace", requires = "since")]
+    pub all_namespaces: bool,
     /// Do not ask.
     #[arg(long, short)]
     pub yes: bool,
@@ -144,4 +161,44 @@ pub struct UndoArgs {
     pub timeout: Duration,
     #[command(flatten)]
     pub cluster: ClusterArgs,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_named_as_with_kubectl() {
+        for (line, expect) in [
+            ("deploy,svc", Some("deploy,svc")),
+            ("deploy web api", Some("deploy/web deploy/api")),
+            ("deploy/web svc/web", Some("deploy/web svc/web")),
+            ("deploy/web api", None),
+            ("deploy/", None),
+            ("/web", None),
+        ] {
+            let filters = object_filters(&Vec::from_iter(line.split(' ').map(str::to_owned))).ok();
+            let shown =
+                filters.map(|all| Vec::from_iter(all.iter().map(ToString::to_string)).join(" "));
+            assert_eq!(shown.as_deref(), expect, "{line}");
+        }
+    }
+
+    #[test]
+    fn durations_take_days() {
+        for (text, hours) in [
+            ("7d", Some(168)),
+            ("1d12h", Some(36)),
+            ("0", Some(0)),
+            ("d", None),
+            ("1d5", None),
+            ("-1d", None),
+        ] {
+            assert_eq!(
+                duration(text).ok().map(|time| time.as_secs() / 3600),
+                hours,
+                "{text}"
+            );
+        }
+    }
 }

@@ -17,7 +17,6 @@ use crate::cli::history::HistoryArgs;
 
 pub async fn run(args: HistoryArgs) -> Result<()> {
     let mut query = Query {
-        since: args.since,
         show_secrets: args.show_secrets,
         ..args.target.query()?
     };
@@ -31,7 +30,8 @@ pub async fn run(args: HistoryArgs) -> Result<()> {
     if args.purge {
         return purge(&client, namespace, query, args.yes).await;
     }
-    query.diff = args.diff || args.show_secrets || query.name.is_some() || query.change.is_some();
+    let is_named = query.objects.iter().any(|object| object.name.is_some());
+    query.diff = args.diff || args.show_secrets || is_named || !query.changes.is_empty();
     let limit = if args.limit == 0 {
         usize::MAX
     } else {
@@ -114,12 +114,12 @@ fn explained(error: kube::Error) -> anyhow::Error {
         kube::Error::Api(status) if status.code == 404 => {
             anyhow!("this cluster keeps no history: that needs masters of Xebec 0.4 or later")
         }
-        kube::Error::Api(status) => anyhow!("{}", status.message),
+        kube::Error::Api(status) => anyhow!("{}", output::printable(&status.message)),
         error => anyhow!(error).context("the API does not respond"),
     }
 }
 
-fn confirm(question: &str) -> Result<()> {
+pub fn confirm(question: &str) -> Result<()> {
     ensure!(
         std::io::stdin().is_terminal(),
         "nothing was changed, because there is no terminal to ask at; add --yes"

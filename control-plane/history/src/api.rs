@@ -1,5 +1,6 @@
 //! The requests and responses of the history's API. docs/history.md lists the routes.
 
+use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
 use api_client::escape;
@@ -11,14 +12,43 @@ pub(crate) const PATH: &str = "/apis/history.xebec.io/v1";
 pub const CHANGES: &str = "changes";
 pub const UNDOS: &str = "undos";
 
+/// Objects as kubectl takes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ObjectFilter {
+    /// `deploy`, `Deployment`, `deployments.v1.apps`, `deploy,svc` or `all`; empty for every type.
+    pub types: String,
+    pub name: Option<String>,
+}
+
+impl ObjectFilter {
+    /// Reads `TYPE/NAME` or `TYPE`.
+    pub fn parse(text: &str) -> Self {
+        let (types, name) = text.split_once('/').unzip();
+        Self {
+            types: types.unwrap_or(text).to_owned(),
+            name: name.map(str::to_owned),
+        }
+    }
+}
+
+impl Display for ObjectFilter {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(f, "{}/{name}", self.types),
+            None => f.write_str(&self.types),
+        }
+    }
+}
+
 /// The parameters of all routes. Each route ignores those of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// As kubectl takes it: `deploy`, `Deployment` or `deployments.apps`.
-    pub resource: Option<String>,
-    pub name: Option<String>,
-    /// The ID of one change.
-    pub change: Option<u64>,
+    /// Only changes of one of these objects.
+    pub objects: Vec<ObjectFilter>,
+    /// Only the changes with these IDs.
+    pub changes: Vec<u64>,
+    /// Only changes that this user made, also while impersonating another.
+    pub user: Option<String>,
     pub since: Option<Timestamp>,
     /// Only changes with a lower ID.
     pub before: Option<u64>,
@@ -26,6 +56,8 @@ pub struct Query {
     pub diff: bool,
     pub show_secrets: bool,
     pub dry_run: bool,
+    /// An undo reverts every change that passes the filters, and not only the last one of each object.
+    pub all: bool,
     /// An undo replaces what was written since the change.
     pub overwrite: bool,
     /// An undo goes on without the objects that conflict or are rejected.
@@ -42,13 +74,22 @@ impl Query {
             let invalid = |_| Status::bad_request(format!("{key}: {text:?} is not {expected}"));
             text.parse().map(Some).map_err(invalid)
         }
-        let mut query = Self::default();
+        let (mut query, mut single) = (Self::default(), None::<ObjectFilter>);
         for (key, text) in auth::query_pairs(raw) {
             let flag = api_machinery::query_bool(&text);
             match &*key {
-                "resource" => query.resource = Some(text.into_owned()),
-                "name" => query.name = Some(text.into_owned()),
-                "change" => query.change = read(&key, &text, "the ID of a change")?,
+                "resource" => single.get_or_insert_default().types = text.into_owned(),
+                "name" => single.get_or_insert_default().name = Some(text.into_owned()),
+                "object" => query.objects.push(ObjectFilter::parse(&text)),
+                "change" => {
+                    for id in text.split(',') {
+                        query
+                            .changes
+                            .extend(read::<u64>(&key, id, "the ID of a change")?);
+                    }
+                }
+                "user" => query.user = Some(text.into_owned()),
+                "all" => query.all = flag,
                 "since" => query.since = read(&key, &text, "a time such as 2030-01-02T15:04:05Z")?,
                 "before" => query.before = read(&key, &text, "the ID of a change")?,
                 "limit" => query.limit = read(&key, &text, "a number")?,
@@ -62,16 +103,25 @@ impl Query {
                 _ => return Err(Status::bad_request(format!("unknown parameter {key:?}"))),
             }
         }
+        query.objects.extend(single);
         Ok(query)
     }
 
     /// The URL of [`CHANGES`] or [`UNDOS`], in a namespace or in the whole cluster.
     pub fn url(&self, namespace: Option<&str>, route: &str) -> String {
         let flag = |is_set: bool| is_set.then(|| "true".to_owned());
+        // A master of 0.4 knows only `resource` and `name`, and rejects a list of IDs.
+        let (single, several) = match self.objects.as_slice() {
+            [single] => (Some(single), &[][..]),
+            several => (None, several),
+        };
+        let ids = Vec::from_iter(self.changes.iter().map(u64::to_string));
         let pairs = [
-            ("resource", self.resource.clone()),
-            ("name", self.name.clone()),
-            ("change", self.change.map(|id| id.to_string())),
+            ("resource", single.map(|object| object.types.clone())),
+            ("name", single.and_then(|object| object.name.clone())),
+            ("change", (!ids.is_empty()).then(|| ids.join(","))),
+            ("user", self.user.clone()),
+            ("all", flag(self.all)),
             ("since", self.since.map(|time| time.to_string())),
             ("before", self.before.map(|id| id.to_string())),
             ("limit", self.limit.map(|limit| limit.to_string())),
@@ -83,6 +133,7 @@ impl Query {
         ];
         let pairs = pairs
             .into_iter()
+            .chain(several.iter().map(|one| ("object", Some(one.to_string()))))
             .filter_map(|(key, text)| Some(format!("{key}={}", escape(&text?))));
         let namespace = namespace.map(|name| format!("/namespaces/{}", escape(name)));
         format!(
@@ -102,7 +153,7 @@ pub enum Action {
     Update,
     /// The object was removed, or marked for deletion.
     Delete,
-    /// A deleted namespace was removed, after all its objects.
+    /// A deleted namespace was removed after all its objects, or a deleted claim after its last pod.
     Finalize,
 }
 
@@ -218,12 +269,19 @@ pub struct Failure {
     pub message: String,
     /// The same write may succeed later.
     pub transient: bool,
+    /// Even a partial undo cannot go on without this object, which is a namespace or a CRD.
+    #[serde(default)]
+    pub fatal: bool,
 }
 
 /// The steps of an undo. Without `dryRun` they were run, unless one waits or blocks, and as far as the first that failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Plan {
+    /// The oldest of the changes that are undone.
     pub change: Change,
+    /// The others, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more_changes: Vec<Change>,
     pub steps: Vec<Step>,
     pub warnings: Vec<String>,
     /// A conflict keeps the undo from running.
@@ -231,6 +289,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The changes that are undone, the oldest first.
+    pub fn changes(&self) -> impl Iterator<Item = &Change> {
+        [&self.change].into_iter().chain(&self.more_changes)
+    }
+
     /// A namespace or CRD comes first in the plan, and itself waits for the later steps.
     pub fn waits_for(&self) -> Option<&Step> {
         self.steps.iter().rfind(|step| step.effect == Effect::Wait)
@@ -243,10 +306,11 @@ mod tests {
 
     #[test]
     fn a_query_is_read_as_it_was_written() {
-        let query = Query {
-            resource: Some("deploy".into()),
-            name: Some("a&b=c+d ü".into()),
-            change: Some(1),
+        let mut query = Query {
+            objects: vec![ObjectFilter::parse("deploy/a&b=c+d ü")],
+            changes: vec![1, 5],
+            user: Some("a b".into()),
+            all: true,
             since: Some(Timestamp::UNIX_EPOCH),
             before: Some(2),
             limit: Some(3),
@@ -256,8 +320,11 @@ mod tests {
             overwrite: true,
             partial: true,
         };
-        let url = query.url(Some("shop"), CHANGES);
-        assert_eq!(Query::parse(url.split_once('?').unwrap().1).unwrap(), query);
+        for more in ["svc,ing", "secret/db", "ns/shop"] {
+            let url = query.url(Some("shop"), CHANGES);
+            assert_eq!(Query::parse(url.split_once('?').unwrap().1).unwrap(), query);
+            query.objects.push(ObjectFilter::parse(more));
+        }
         assert!(Query::parse("nmae=web").is_err() && Query::parse("since=1h").is_err());
     }
 }

@@ -9,7 +9,7 @@ use api_server::{ExtensionRequest, Host};
 use auth::RequestInfo;
 
 use crate::api::{CHANGES, GROUP, Query};
-use crate::journal::Entry;
+use crate::journal::{Entry, SECRETS};
 
 /// Decisions that one request remembers.
 const DECISIONS_LIMIT: usize = 4096;
@@ -21,6 +21,27 @@ pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {
             .uid()
             .to_owned(),
     )
+}
+
+/// `resource` may have a subresource behind a slash.
+fn request_info(
+    verb: &'static str,
+    (group, resource): (&str, &str),
+    namespace: &str,
+    name: &str,
+) -> RequestInfo {
+    let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    RequestInfo {
+        verb,
+        is_resource: true,
+        group: group.to_owned(),
+        version: "*".to_owned(),
+        resource: resource.to_owned(),
+        subresource: subresource.to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        ..RequestInfo::default()
+    }
 }
 
 pub(crate) struct Caller<'a> {
@@ -49,23 +70,22 @@ impl<'a> Caller<'a> {
     pub async fn may(
         &self,
         verb: &'static str,
-        (group, resource): (&str, &str),
+        resource: (&str, &str),
         namespace: &str,
         name: &str,
     ) -> bool {
-        let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let info = RequestInfo {
-            verb,
-            is_resource: true,
-            group: group.to_owned(),
-            version: "*".to_owned(),
-            resource: resource.to_owned(),
-            subresource: subresource.to_owned(),
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            ..RequestInfo::default()
-        };
+        let info = request_info(verb, resource, namespace, name);
         self.host.allows(self.request, &info).await
+    }
+
+    /// Records a `get` of the Secret in the audit log, whose policies know nothing of the history's routes.
+    pub fn audit_secret(&self, namespace: &str, name: &str) {
+        let info = RequestInfo {
+            version: "v1".to_owned(),
+            ..request_info("get", SECRETS, namespace, name)
+        };
+        let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        self.host.audit_read(self.request, &path, &info);
     }
 
     /// Requires a permission on the history's own resources.
@@ -97,10 +117,15 @@ impl<'a> Caller<'a> {
         }
     }
 
-    async fn sees(&mut self, entry: &Entry) -> bool {
-        let (namespace, resource) = (self.authority(entry), entry.change.group_resource());
-        self.remembered("list", (GROUP, CHANGES), namespace, "")
+    /// Whether the user may use the history to which the entry belongs, though perhaps not read its object.
+    pub async fn may_list(&mut self, entry: &Entry) -> bool {
+        self.remembered("list", (GROUP, CHANGES), self.authority(entry), "")
             .await
+    }
+
+    pub async fn sees(&mut self, entry: &Entry) -> bool {
+        let (namespace, resource) = (self.authority(entry), entry.change.group_resource());
+        self.may_list(entry).await
             && (self.remembered("get", resource, namespace, "").await
                 || self
                     .remembered("get", resource, namespace, &entry.change.name)

@@ -24,7 +24,7 @@ pub(crate) async fn list(
         .limit
         .unwrap_or(DEFAULT_PAGE)
         .clamp(1, LARGEST_PAGE);
-    let selection = Selection::of(caller);
+    let selection = Selection::of(caller).await?;
     let (mut scan, mut newest) = (selection.scan(), Vec::new());
     while let Some(mut page) = scan.next_page().await? {
         page.retain(|entry| selection.matches(entry));
@@ -54,17 +54,21 @@ pub(crate) async fn shown(caller: &Caller<'_>, entry: &Entry) -> Result<Change, 
         && matches!(change.action, Action::Update | Action::Delete)
         && let Some(states) = journal::states(caller.host.store(), entry).await?
     {
-        let hides = change.group_resource() == SECRETS && !caller.query.show_secrets;
+        let is_secret = change.group_resource() == SECRETS;
+        let hides = is_secret && !caller.query.show_secrets;
+        if is_secret && !hides {
+            caller.audit_secret(&change.namespace, &change.name);
+        }
         let diff = tokio::task::spawn_blocking(move || diff::unified(&states, hides));
         change.diff = Some(diff.await.map_err(Status::internal_error)?);
     }
     Ok(change)
 }
 
-pub(crate) async fn purge(caller: &Caller<'_>) -> Result<Purged, Status> {
+pub(crate) async fn purge(caller: &mut Caller<'_>) -> Result<Purged, Status> {
     // A Role with wildcards must not let a tenant erase what it did.
     caller.require("deletecollection", CHANGES, "").await?;
-    let selection = Selection::of(caller).with_earlier_namespaces();
+    let selection = Selection::of(caller).await?.with_earlier_namespaces();
     let matches = |entry: &Entry| selection.matches(entry);
     let changes = match caller.query.dry_run {
         true => selection.scan().collect(matches).await?.len(),

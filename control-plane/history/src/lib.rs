@@ -9,7 +9,7 @@
 //! | `record` | which writes are recorded |
 //! | `journal`, `states` | keys and values in the store |
 //! | `retention`, `trim` | what is dropped, and when |
-//! | `caller`, `selection` | what a request may see, and what it asks for |
+//! | `caller`, `selection`, `types` | what a request may see, and what it asks for |
 //! | `changes`, `diff` | listing and purging |
 //! | `undo` | planning and running an undo |
 
@@ -23,6 +23,7 @@ mod retention;
 mod selection;
 mod states;
 mod trim;
+mod types;
 mod undo;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -165,8 +166,8 @@ impl Extension for History {
         let mut caller = Caller::new(self.host(), &request).await?;
         Ok(match (info.verb, info.resource.as_str()) {
             ("list", api::CHANGES) => json!(changes::list(&mut caller, self.pause()).await?),
-            ("deletecollection", api::CHANGES) => json!(changes::purge(&caller).await?),
-            ("create", api::UNDOS) => json!(undo::run(caller, self.pause()).await?),
+            ("deletecollection", api::CHANGES) => json!(changes::purge(&mut caller).await?),
+            ("create", api::UNDOS) => json!(undo::run(&mut caller, self.pause()).await?),
             _ => return Err(Status::method_not_allowed()),
         })
     }

@@ -47,7 +47,11 @@ pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
     ) {
         return None;
     }
-    if resource == NAMESPACES && write.after.is_none() && write.before.is_some_and(is_terminating) {
+    // A claim may be Terminating for longer than the journal reaches, and its node keeps the data only from its removal on.
+    if matches!(resource, NAMESPACES | CLAIMS)
+        && write.after.is_none()
+        && write.before.is_some_and(is_terminating)
+    {
         return Some(Action::Finalize);
     }
     if is_routine(write) {
@@ -209,7 +213,7 @@ pub(crate) fn entry(
         change,
         ..Entry::default()
     };
-    if action == Action::Delete {
+    if matches!(action, Action::Delete | Action::Finalize) {
         note_related_objects(host, &mut entry, object);
     }
     (entry.change.name.len() <= NAME_BYTES_LIMIT).then_some(entry)

@@ -1,57 +1,51 @@
 //! Which entries a request asks for.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use api_machinery::Kind;
+use api_machinery::Status;
 use api_server::Host;
 
-use crate::api::Query;
+use crate::api::{ObjectFilter, Query};
 use crate::caller::{Caller, namespace_uid};
 use crate::journal::{Entry, NAMESPACES, Scan};
+use crate::types::Type;
 
 pub(crate) struct Selection<'a> {
     host: &'a dyn Host,
     query: Query,
-    /// None if no served kind has the query's name, as after the deletion of a CRD.
-    kind: Option<Arc<Kind>>,
+    /// The types of each of the query's objects.
+    types: Vec<Vec<Type>>,
     /// Empty for all scopes.
     namespace: &'a str,
     /// That of the namespace which has the name now. Entries of its predecessors are left out.
     namespace_uid: Option<String>,
 }
 
-/// Whether `word`, such as `deploy` or `deployments.apps`, is one of a kind's names.
-fn names<'a>(word: &str, group: &str, mut all: impl Iterator<Item = &'a str>) -> bool {
-    let (name, asked_group) = word.split_once('.').unwrap_or((word, group));
-    asked_group == group && all.any(|one| one.eq_ignore_ascii_case(name))
-}
-
 impl<'a> Selection<'a> {
-    pub fn of(caller: &Caller<'a>) -> Self {
+    /// Fails for a type that neither the API nor the journal knows.
+    pub async fn of(caller: &mut Caller<'a>) -> Result<Self, Status> {
         let (host, query) = (caller.host, caller.query.clone());
-        let kind = query.resource.as_deref().and_then(|word| {
-            host.find_kind(&|kind| {
-                let all = [&kind.plural, &kind.singular, &kind.kind]
-                    .into_iter()
-                    .chain(&kind.short_names);
-                kind.is_stored() && names(word, &kind.group, all.map(|name| &**name))
-            })
-        });
-        // As with kubectl, the namespace does not matter for what is outside of all.
-        let is_anywhere =
-            query.change.is_some() || kind.as_ref().is_some_and(|kind| !kind.namespaced);
-        let namespace = if is_anywhere {
-            ""
-        } else {
-            caller.request.info.namespace.as_str()
+        let kinds = host.kinds();
+        let resolve = |object: &ObjectFilter| {
+            let words = object.types.split(',').filter(|_| !object.types.is_empty());
+            Vec::from_iter(words.map(|word| Type::resolve(word, &kinds)))
         };
-        Self {
+        let types = Vec::from_iter(query.objects.iter().map(resolve));
+        for one in types.iter().flatten() {
+            require_known(caller, one).await?;
+        }
+        let namespace = if query.changes.is_empty() {
+            caller.request.info.namespace.as_str()
+        } else {
+            ""
+        };
+        Ok(Self {
             host,
             query,
-            kind,
+            types,
             namespace,
             namespace_uid: namespace_uid(host, namespace),
-        }
+        })
     }
 
     pub fn with_earlier_namespaces(self) -> Self {
@@ -61,38 +55,92 @@ impl<'a> Selection<'a> {
         }
     }
 
-    pub fn scan(&self) -> Scan<'a> {
-        let scopes = match &self.kind {
-            Some(kind) if (&*kind.group, &*kind.plural) == NAMESPACES => {
-                Vec::from_iter(self.query.name.as_deref())
+    /// The scopes that can hold a match; None for all. As with kubectl, the namespace does not matter for what is outside of all.
+    fn scopes(&self) -> Option<BTreeSet<&str>> {
+        let own = Some(self.namespace).filter(|name| !name.is_empty());
+        let mut scopes = BTreeSet::new();
+        if self.types.is_empty() || self.types.iter().any(Vec::is_empty) {
+            scopes.insert(own?);
+        }
+        for (object, types) in self.query.objects.iter().zip(&self.types) {
+            for one in types {
+                let Type::Served(kinds) = one else {
+                    scopes.extend([own?, ""]);
+                    continue;
+                };
+                for kind in kinds {
+                    scopes.insert(match (&*kind.group, &*kind.plural) {
+                        NAMESPACES => object.name.as_deref()?,
+                        _ if kind.namespaced => own?,
+                        _ => "",
+                    });
+                }
             }
-            Some(kind) if !kind.namespaced => vec![""],
-            _ if self.namespace.is_empty() => Vec::new(),
-            None if self.query.resource.is_some() => vec![self.namespace, ""],
-            _ => vec![self.namespace],
-        };
+        }
+        Some(scopes)
+    }
+
+    pub fn scan(&self) -> Scan<'a> {
+        let scopes = Vec::from_iter(self.scopes().unwrap_or_default());
         Scan::new(self.host.store(), &scopes)
     }
 
-    pub fn matches(&self, entry: &Entry) -> bool {
+    /// Whether the entry has the query's ID, user and time.
+    pub fn passes_filters(&self, entry: &Entry) -> bool {
         let (query, change) = (&self.query, &entry.change);
-        let is_of_kind = |word: &str| match &self.kind {
-            Some(kind) => (&*kind.group, &*kind.plural) == change.group_resource(),
-            None => names(
-                word,
-                &change.group,
-                [change.resource.as_str(), &change.kind].into_iter(),
-            ),
-        };
-        query.resource.as_deref().is_none_or(is_of_kind)
-            && query.name.as_ref().is_none_or(|name| *name == change.name)
-            && query.change.is_none_or(|id| id == change.id)
+        let is_author =
+            |user: &String| *user == change.user || change.impersonator.as_ref() == Some(user);
+        (query.changes.is_empty() || query.changes.contains(&change.id))
+            && query.user.as_ref().is_none_or(is_author)
             && query.since.is_none_or(|since| since <= change.time)
             && query.before.is_none_or(|id| change.id < id)
-            && (entry.scope().is_empty()
-                || self
-                    .namespace_uid
-                    .as_ref()
-                    .is_none_or(|uid| *uid == entry.namespace_uid))
     }
+
+    fn is_in_namespace(&self, entry: &Entry) -> bool {
+        let uid = self.namespace_uid.as_ref();
+        self.namespace.is_empty()
+            || self.namespace == entry.scope() && uid.is_none_or(|uid| *uid == entry.namespace_uid)
+    }
+
+    /// Whether the entry belongs to the query's object at that position.
+    pub fn is_of_object(&self, position: usize, entry: &Entry) -> bool {
+        let (name, types) = (&self.query.objects[position].name, &self.types[position]);
+        name.as_ref().is_none_or(|name| *name == entry.change.name)
+            && if types.is_empty() {
+                self.is_in_namespace(entry)
+            } else {
+                types.iter().any(|one| one.matches(entry))
+                    && (entry.change.namespace.is_empty() || self.is_in_namespace(entry))
+            }
+    }
+
+    pub fn matches(&self, entry: &Entry) -> bool {
+        self.passes_filters(entry)
+            && match self.types.len() {
+                0 => self.is_in_namespace(entry),
+                count => (0..count).any(|position| self.is_of_object(position, entry)),
+            }
+    }
+}
+
+/// Without this check, a misspelt type would look like an object without changes.
+async fn require_known(caller: &mut Caller<'_>, one: &Type) -> Result<(), Status> {
+    let Type::Unserved(word) = one else {
+        return Ok(());
+    };
+    let mut scan = Scan::new(caller.host.store(), &[]);
+    while let Some(mut page) = scan.next_page().await? {
+        page.retain(|entry| one.matches(entry));
+        if !caller.visible(page).await.is_empty() {
+            return Ok(());
+        }
+    }
+    let advice = if word.parse::<u64>().is_ok() {
+        format!("name a change with --change {word}")
+    } else {
+        "for the objects of a deleted CRD, use its kind or its plural".to_owned()
+    };
+    Err(Status::bad_request(format!(
+        "the server doesn't have a resource type {word:?} with a history; {advice}"
+    )))
 }

@@ -3,23 +3,31 @@
 //! An undo keeps no state of its own. Each request compares the journal with the cluster, so it can be repeated on any master.
 
 mod cascade;
+mod choice;
 mod decision;
 mod kinds;
 mod objects;
+mod reactions;
+mod request;
 mod restore;
 mod revert;
+mod targets;
 
-use api_machinery::{Reason, SignedDuration, Status, Timestamp};
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use api_machinery::{SignedDuration, Status, Timestamp};
 use futures::{StreamExt, stream};
 
 use crate::api::{Action, Effect, Failure, Plan, Step, UNDOS};
 use crate::caller::Caller;
-use crate::journal::{CRDS, Entry, NAMESPACES, Scan};
-use crate::selection::Selection;
+use crate::journal::{Entry, Scan};
 use crate::{Pause, changes};
-use cascade::Cascade;
 use decision::Decision;
+use kinds::{Stage, stage};
 use objects::Objects;
+use reactions::ScaleDown;
+use request::Request;
+use targets::{Cause, Goal, Target};
 
 /// Objects that are handled at the same time, so that the store can sync them together.
 const CONCURRENT: usize = 16;
@@ -27,98 +35,50 @@ const CONCURRENT: usize = 16;
 const CONFLICT_RETRIES: usize = 5;
 /// The garbage collector counts as done when it has deleted nothing of a cascade for this long.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
-/// Rejections that end when a controller has caught up.
-const TRANSIENT_MESSAGES: [&str; 2] = [
-    "status unknown for quota",
-    "error looking up service account",
-];
+/// Admission rejects a pod with this text until the controller has made the ServiceAccount. Upstream's rejection has no reason of its own.
+const MISSING_ACCOUNT: &str = "error looking up service account";
 
 /// One request.
 struct Undo<'a> {
-    caller: Caller<'a>,
+    caller: &'a Caller<'a>,
     objects: Objects<'a>,
-    root: Entry,
-    cascade: Cascade,
+    request: Request,
+    stages: Vec<Vec<Target>>,
+    /// The stage and the position of each target, by its object's UID.
+    positions: HashMap<String, (usize, usize)>,
 }
 
-pub(crate) async fn run(mut caller: Caller<'_>, pause: Option<Pause>) -> Result<Plan, Status> {
-    let root = find_root(&mut caller, pause).await?;
-    caller
-        .require("create", UNDOS, caller.authority(&root))
-        .await?;
-    // What is outside of all namespaces can own objects in each.
-    let scopes =
-        Vec::from_iter(Some(root.change.namespace.as_str()).filter(|name| !name.is_empty()));
-    let related = Scan::new(caller.host.store(), &scopes)
-        .collect(|entry| cascade::may_concern(&root, entry))
-        .await?;
-    let mut cascade = Cascade::of(&root, &related);
-    let mut hidden = 0;
-    for stage in &mut cascade.stages {
-        hidden += stage.len();
-        *stage = caller.visible(std::mem::take(stage)).await;
-        hidden -= stage.len();
-    }
-    let undo = Undo {
-        objects: Objects::new(caller.host),
-        caller,
-        root,
-        cascade,
-    };
-    let mut plan = undo.plan(hidden).await?;
+pub(crate) async fn run(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result<Plan, Status> {
+    let request = Request::find(caller, pause).await?;
+    let undo = Undo::new(caller, request).await?;
+    let mut plan = undo.plan().await?;
     if !undo.caller.query.dry_run && !plan.blocked && plan.waits_for().is_none() {
         undo.apply(&mut plan.steps).await;
     }
     Ok(plan)
 }
 
-async fn find_root(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result<Entry, Status> {
-    let wanted = match (
-        caller.query.change,
-        &caller.query.resource,
-        &caller.query.name,
-    ) {
-        (Some(id), ..) => format!("change {id}"),
-        (None, Some(resource), Some(name)) => format!("update or deletion of {resource}/{name}"),
-        _ => {
-            return Err(Status::bad_request(
-                "an undo needs a change, or a resource and a name",
-            ));
-        }
-    };
-    if let (None, Some(pause)) = (caller.query.change, &pause) {
-        let why = format!(
-            "the last {wanted} may not be recorded: {pause}. An earlier change can be undone with --change"
-        );
-        return Err(Status::new(409, Reason::Conflict, why));
+/// The entries that can follow from `changes`, or belong to their objects; sorted.
+async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, Status> {
+    let changes = || changes.iter().map(|entry| &entry.change);
+    let uids = HashSet::<_>::from_iter(changes().map(|change| &change.uid));
+    let helm_users = HashSet::<_>::from_iter(changes().filter_map(reactions::helm_user));
+    let has_cascade = changes().any(|change| {
+        matches!(change.action, Action::Delete | Action::Finalize)
+            || reactions::may_be_scale_down(change)
+    });
+    let mut scopes = BTreeSet::from_iter(changes().map(|change| change.namespace.as_str()));
+    // What is outside of all namespaces can own objects in each, and a release can have objects in each.
+    if scopes.contains("") || !helm_users.is_empty() {
+        scopes.clear();
     }
-    let selection = Selection::of(caller);
-    let entries = selection
-        .scan()
-        .collect(|entry| selection.matches(entry))
-        .await?;
-    let entries = caller.visible(entries).await;
-    if entries
-        .iter()
-        .any(|entry| entry.scope() != entries[0].scope())
-    {
-        return Err(Status::bad_request(
-            "objects of this name were changed in several namespaces: name one",
-        ));
-    }
-    let root = match caller.query.change {
-        Some(_) => entries.first(),
-        None => cascade::latest(&entries, &caller.request.user.name),
-    };
-    root.cloned().ok_or_else(|| {
-        Status::new(
-            410,
-            Reason::Gone,
-            format!(
-                "the journal has no {wanted} that you may see; `xebec history -A` lists the changes"
-            ),
-        )
+    let scan = Scan::new(caller.host.store(), &Vec::from_iter(scopes));
+    scan.collect(|entry| {
+        uids.contains(&entry.change.uid)
+            || has_cascade && (cascade::may_concern(entry) || reactions::is_of_helm_chart(entry))
+            || helm_users.contains(&entry.change.user)
     })
+    .await
 }
 
 /// Runs the futures some at a time, and keeps their order.
@@ -126,81 +86,159 @@ async fn concurrently<F: Future>(all: Vec<F>) -> Vec<F::Output> {
     stream::iter(all).buffered(CONCURRENT).collect().await
 }
 
-impl Undo<'_> {
-    fn is_root(&self, entry: &Entry) -> bool {
-        entry.change.uid == self.root.change.uid
+impl<'a> Undo<'a> {
+    async fn new(caller: &'a mut Caller<'_>, mut request: Request) -> Result<Self, Status> {
+        let authorities = request.changes.iter().map(|entry| caller.authority(entry));
+        for namespace in BTreeSet::from_iter(authorities) {
+            caller.require("create", UNDOS, namespace).await?;
+        }
+        let related = related(caller, &request.changes).await?;
+        let (mut changes, mut condemned) = (Vec::new(), Vec::new());
+        for entry in &request.changes {
+            let mut all = vec![entry];
+            all.extend(reactions::uninstallation(entry, &related));
+            if let Some(scale_down) = ScaleDown::of(caller.host, entry).await? {
+                all.extend(scale_down.deleted_claims(&related));
+                condemned.extend(scale_down.condemned_claims(caller.host));
+            }
+            changes.extend(all.into_iter().map(|one| (one.clone(), Cause::of(entry))));
+        }
+        changes.sort_by_key(|(entry, _)| entry.change.id);
+        let (targets, is_incomplete) = targets::of(&changes, &related);
+        if is_incomplete {
+            let warning = "the journal holds only a part of this deletion; a backup has the rest";
+            request.warnings.push(warning.to_owned());
+        }
+        let (mut visible, mut uids) = (Vec::new(), HashSet::new());
+        for target in targets.into_iter().chain(condemned) {
+            if !caller.sees(&target.entry).await {
+                request.hidden += 1;
+            } else if uids.insert(target.entry.change.uid.clone()) {
+                visible.push(target);
+            }
+        }
+        let stages = targets::stages(visible);
+        let positions = stages.iter().enumerate().flat_map(|(stage, targets)| {
+            let uids = targets.iter().map(|target| target.entry.change.uid.clone());
+            uids.zip((0..).map(move |position| (stage, position)))
+        });
+        Ok(Self {
+            objects: Objects::new(caller.host),
+            caller,
+            request,
+            positions: positions.collect(),
+            stages,
+        })
     }
 
-    async fn decide(&self, entry: &Entry) -> Result<Decision, Status> {
-        let current = self.objects.get(entry).await?;
-        let decision = match entry.change.action {
-            Action::Create => self.decide_creation(entry, current),
-            Action::Update => self.decide_update(entry, current).await?,
-            Action::Delete | Action::Finalize => self.decide_deletion(entry, current).await?,
+    fn targets(&self) -> impl Iterator<Item = &Target> {
+        self.stages.iter().flatten()
+    }
+
+    /// The target for the object with that UID, if it has this goal.
+    fn target(&self, uid: &str, goal: Goal) -> Option<&Target> {
+        let (stage, position) = *self.positions.get(uid)?;
+        Some(&self.stages[stage][position]).filter(|target| target.goal == goal)
+    }
+
+    fn restores(&self, uid: &str) -> bool {
+        self.target(uid, Goal::Restore).is_some()
+    }
+
+    async fn decide(&self, target: &Target) -> Result<Decision, Status> {
+        let current = self.objects.get(&target.entry).await?;
+        let decision = match target.goal {
+            Goal::Delete => self.decide_creation(target, current.as_ref()),
+            Goal::Revert => self.decide_updates(target, current).await?,
+            Goal::Restore => self.decide_deletion(target, current).await?,
+            Goal::Keep => revert::keep_claim(target, current),
         };
-        Ok(decision.authorized(&self.caller, entry).await)
+        Ok(decision.authorized(self.caller, &target.entry).await)
     }
 
-    async fn preview(&self, entry: &Entry) -> Result<Step, Status> {
-        Ok(self.decide(entry).await?.step(entry))
+    async fn preview(&self, target: &Target) -> Result<Step, Status> {
+        Ok(self.decide(target).await?.step(&target.entry))
     }
 
-    /// `hidden` is the number of deleted objects that the user may not see.
-    async fn plan(&self, hidden: usize) -> Result<Plan, Status> {
-        let previews = Vec::from_iter(self.cascade.entries().map(|entry| self.preview(entry)));
+    async fn plan(&self) -> Result<Plan, Status> {
+        let previews = Vec::from_iter(self.targets().map(|target| self.preview(target)));
         let mut steps = concurrently(previews)
             .await
             .into_iter()
             .collect::<Result<Vec<_>, _>>()?;
-        let is_partial = self.caller.query.partial;
-        let mut blocked = hidden > 0 && !is_partial;
-        for (entry, step) in self.cascade.entries().zip(&mut steps) {
-            blocked |= step.effect == Effect::Conflict && (!is_partial || self.is_root(entry));
-            if self.is_root(entry) && step.effect == Effect::Restore && self.is_settling() {
-                (step.effect, step.note) = (
-                    Effect::Wait,
-                    "its dependents may still be being deleted".to_owned(),
-                );
+        let blocked = self.resolve_conflicts(&mut steps);
+        let is_settling = self.is_settling();
+        for (target, step) in self.targets().zip(&mut steps) {
+            // A namespace or a CRD outlasts its objects. Other owners go first, and nothing marks the end of their cascade.
+            if is_settling
+                && target.is_root
+                && step.effect == Effect::Restore
+                && stage(&target.entry) != Stage::Container
+            {
+                step.effect = Effect::Wait;
+                step.note = "its dependents may still be being deleted".to_owned();
             }
         }
-        let mut warnings = Vec::new();
-        if hidden > 0 {
+        let mut warnings = self.request.warnings.clone();
+        if let hidden @ 1.. = self.request.hidden {
             warnings.push(format!(
-                "{hidden} more objects were deleted, which you may not read"
+                "{hidden} more objects were changed, which you may not read"
             ));
         }
-        if self.cascade.is_incomplete {
-            warnings.push(
-                "the journal holds only a part of this deletion; a backup has the rest".to_owned(),
-            );
-        }
+        let (first, others) = (self.request.changes.split_first()).expect("a request has a change");
         Ok(Plan {
-            change: changes::shown(&self.caller, &self.root).await?,
+            change: changes::shown(self.caller, first).await?,
+            more_changes: others.iter().map(|entry| entry.change.clone()).collect(),
             steps,
             warnings,
             blocked,
         })
     }
 
-    /// A namespace or a CRD outlasts its objects. Other owners go first, and nothing marks the end of their cascade.
+    /// Returns whether the conflicts block the undo. A partial undo also leaves out what was deleted with an object that conflicts.
+    fn resolve_conflicts(&self, steps: &mut [Step]) -> bool {
+        let conflicts = self.targets().zip(&*steps);
+        let conflicts = conflicts.filter(|(_, step)| step.effect == Effect::Conflict);
+        let conflicts = HashMap::<_, _>::from_iter(
+            conflicts.map(|(target, _)| (target.entry.change.uid.as_str(), target)),
+        );
+        if !self.caller.query.partial {
+            return !conflicts.is_empty() || self.request.hidden > 0;
+        }
+        let named = self.request.changes.iter().map(|entry| &entry.change);
+        let failed = named.filter(|change| conflicts.contains_key(change.uid.as_str()));
+        let failed = HashSet::<_>::from_iter(failed.map(|change| change.id));
+        if failed.len() == self.request.changes.len() {
+            return true;
+        }
+        for (target, step) in self.targets().zip(steps) {
+            let namespace = conflicts.get(target.entry.namespace_uid.as_str());
+            let lacks_namespace = namespace.is_some_and(|one| one.goal == Goal::Restore);
+            if step.effect.writes() && (lacks_namespace || failed.contains(&target.cause.id)) {
+                step.effect = Effect::Conflict;
+                step.note = "it is left out with its owner or its namespace".to_owned();
+            }
+        }
+        false
+    }
+
     fn is_settling(&self) -> bool {
         let now = Timestamp::now();
-        !matches!(self.root.change.group_resource(), NAMESPACES | CRDS)
-            && self
-                .cascade
-                .entries()
-                .any(|entry| now.duration_since(entry.change.time).abs() < SETTLING)
+        self.targets().any(|target| {
+            target.goal == Goal::Restore
+                && now.duration_since(target.entry.change.time).abs() < SETTLING
+        })
     }
 
     /// A stage runs only after those before it: a StatefulSet without its claims would get empty ones.
     async fn apply(&self, steps: &mut [Step]) {
         let mut rest = steps.iter_mut();
-        for stage in &self.cascade.stages {
+        for stage in &self.stages {
             let writes = stage
                 .iter()
                 .zip(&mut rest)
                 .filter(|(_, step)| step.effect.writes());
-            let writes = Vec::from_iter(writes.map(|(entry, step)| self.apply_step(entry, step)));
+            let writes = Vec::from_iter(writes.map(|(target, step)| self.apply_step(target, step)));
             if concurrently(writes).await.contains(&false) {
                 return;
             }
@@ -209,21 +247,19 @@ impl Undo<'_> {
         let is_there = |step: &Step| {
             step.failure.is_none() && (step.effect.writes() || step.effect == Effect::Unchanged)
         };
-        let owned = self
-            .cascade
-            .entries()
-            .zip(steps)
-            .filter(|(entry, step)| !entry.owners.is_empty() && is_there(step));
-        let links = Vec::from_iter(owned.map(|(entry, step)| self.apply_step(entry, step)));
+        let owned = self.targets().zip(steps).filter(|(target, step)| {
+            target.goal == Goal::Restore && !target.entry.owners.is_empty() && is_there(step)
+        });
+        let links = Vec::from_iter(owned.map(|(target, step)| self.apply_step(target, step)));
         concurrently(links).await;
     }
 
     /// Returns whether later stages may run.
-    async fn apply_step(&self, entry: &Entry, step: &mut Step) -> bool {
-        let mut outcome = self.write(entry).await;
+    async fn apply_step(&self, target: &Target, step: &mut Step) -> bool {
+        let mut outcome = self.write(target).await;
         for _ in 0..CONFLICT_RETRIES {
             if outcome.as_ref().is_err_and(|status| status.code == 409) {
-                outcome = self.write(entry).await;
+                outcome = self.write(target).await;
             }
         }
         let Err(status) = outcome else { return true };
@@ -231,21 +267,21 @@ impl Undo<'_> {
         let is_partial = self.caller.query.partial;
         let transient = matches!(status.code, 404 | 409 | 429 | 501..)
             || status.code == 500 && !is_partial
-            || TRANSIENT_MESSAGES
-                .iter()
-                .any(|part| status.message.contains(part));
+            || status.message.contains(MISSING_ACCOUNT);
+        let fatal = stage(&target.entry) == Stage::Container;
         step.failure = Some(Failure {
             message: status.message.clone(),
             transient,
+            fatal,
         });
-        is_partial && !transient && !self.is_root(entry)
+        is_partial && !transient && !fatal
     }
 
     /// Decides again, because the plan holds no objects and earlier stages have changed the cluster.
-    async fn write(&self, entry: &Entry) -> Result<(), Status> {
-        self.decide(entry)
-            .await?
-            .send(&self.caller, entry, self.root.change.id)
+    async fn write(&self, target: &Target) -> Result<(), Status> {
+        let decision = self.decide(target).await?;
+        decision
+            .send(self.caller, &target.entry, target.cause.id)
             .await
     }
 }

@@ -136,7 +136,10 @@ pub fn with_diff(change: &Change) -> String {
 
 pub fn plan(plan: &Plan) -> String {
     let change = &plan.change;
-    let mut parts = vec![if change.action == Action::Update {
+    let mut parts = vec![if !plan.more_changes.is_empty() {
+        let all = Vec::from_iter(plan.changes().cloned());
+        changes(&all, all.iter().any(|one| !one.namespace.is_empty()))
+    } else if change.action == Action::Update {
         with_diff(change)
     } else {
         headline(change)

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use history::api::{Action, Effect, Plan, Query, UNDOS};
+use history::api::{Action, Effect, Plan, Query, Step, UNDOS};
 use http::Method;
 use kube::Client;
 
@@ -15,18 +15,30 @@ const LONGEST_RETRY: Duration = Duration::from_secs(2);
 /// A master ends a request after a minute. One that has lost power never does.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
 
-pub async fn run(args: UndoArgs) -> Result<()> {
-    let query = Query {
+/// The query for the plan.
+fn first_query(args: &UndoArgs) -> Result<Query> {
+    let mut query = Query {
         overwrite: args.overwrite,
         partial: args.partial,
         dry_run: true,
         diff: true,
         ..args.target.query()?
     };
+    query.all = query.since.is_some();
+    let is_named = !query.objects.is_empty() && query.objects.iter().all(|one| one.name.is_some());
     ensure!(
-        query.name.is_some() || query.change.is_some(),
-        "name an object, as in `xebec undo namespace/shop`, or a change with --change"
+        query.all || is_named || !query.changes.is_empty(),
+        "name objects, as in `xebec undo namespace/shop`, a period with --since, or a change with --change"
     );
+    ensure!(
+        !query.all || query.changes.is_empty(),
+        "give either --since or --change"
+    );
+    Ok(query)
+}
+
+pub async fn run(args: UndoArgs) -> Result<()> {
+    let query = first_query(&args)?;
     let mut session = Session {
         client: args.cluster.client().await?,
         args: &args,
@@ -50,36 +62,55 @@ pub async fn run(args: UndoArgs) -> Result<()> {
     if writes == 0 || args.dry_run {
         return Ok(());
     }
-    let id = plan.change.id;
+    let ids = Vec::from_iter(plan.changes().map(|change| change.id));
+    let (subject, verb) = match ids[..] {
+        [id] => (format!("Change {id}"), "is"),
+        _ => (output::counted(ids.len(), "change"), "are"),
+    };
     if !args.yes {
         confirm(&format!(
-            "Undo change {id}, and write {}?",
+            "Undo {}, and write {}?",
+            subject.to_lowercase(),
             output::counted(writes, "object")
         ))?;
     }
-    session.query = Query {
-        change: Some(id),
-        dry_run: false,
-        diff: false,
-        ..session.query
+    // From here on, the query means only the changes that the plan has shown.
+    let query = &mut session.query;
+    (query.dry_run, query.diff) = (false, false);
+    let exactly = match query.since {
+        Some(since) => {
+            query.before = ids.last().map(|id| id + 1);
+            format!("with --since {since}")
+        }
+        None => {
+            let shown = Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
+            (query.changes, query.objects) = (ids, Vec::new());
+            format!("or `xebec undo --change {shown}`")
+        }
     };
     match session.apply().await.with_context(|| {
-        format!("change {id} is not fully undone; run the command again to continue")
+        let subject = subject.to_lowercase();
+        format!("{subject} {verb} not fully undone; to continue, run the command again {exactly}")
     })? {
-        0 => output::print(&format!("Change {id} is undone.")),
+        0 => output::print(&format!("{subject} {verb} undone.")),
         left => output::print(&format!(
-            "Change {id} is undone, except for {}.",
+            "{subject} {verb} undone, except for {}.",
             output::counted(left, "object")
         )),
     }
     Ok(())
 }
 
+/// Whether the undo is that of one change, and the step is about its object. Going on without that object makes no sense.
+fn is_essential(plan: &Plan, step: &Step) -> bool {
+    plan.more_changes.is_empty() && step.object == plan.change.object()
+}
+
 fn hint(plan: &Plan, args: &UndoArgs) -> &'static str {
     let is_root_in_conflict = plan
         .steps
         .iter()
-        .any(|step| step.effect == Effect::Conflict && step.object == plan.change.object());
+        .any(|step| step.effect == Effect::Conflict && is_essential(plan, step));
     let has_others = plan.steps.len() > 1 || !plan.warnings.is_empty();
     if args.partial || is_root_in_conflict || !has_others {
         ""
@@ -99,7 +130,7 @@ impl Session<'_> {
     async fn apply(&mut self) -> Result<usize> {
         let mut plan = self.ask().await?;
         // The garbage collector may have deleted another dependent meanwhile.
-        if plan.change.action == Action::Delete
+        if (plan.change.action == Action::Delete || plan.steps.len() > 1)
             && plan.steps.iter().all(|step| step.failure.is_none())
         {
             plan = self.ask().await?;
@@ -116,7 +147,8 @@ impl Session<'_> {
                 .map_or(&step.note, |failure| &failure.message);
             eprintln!("{}", output::printable(&format!("{}: {why}", step.object)));
             left += 1;
-            is_root_left |= step.object == plan.change.object();
+            is_root_left |= is_essential(&plan, step)
+                || step.failure.as_ref().is_some_and(|failure| failure.fatal);
         }
         let is_done = !plan.blocked && !is_root_left && (left == 0 || self.args.partial);
         ensure!(
@@ -132,21 +164,20 @@ impl Session<'_> {
         Ok(left)
     }
 
+    /// None is the whole cluster.
+    fn namespace(&self) -> Option<&str> {
+        let is_everywhere =
+            self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
+        let default = (!is_everywhere).then(|| self.client.default_namespace());
+        self.args.target.namespace.as_deref().or(default)
+    }
+
     /// Sends the query until its response has nothing that time could fix.
     async fn ask(&mut self) -> Result<Plan> {
         let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
         loop {
-            let namespace = self
-                .args
-                .target
-                .namespace
-                .as_deref()
-                .unwrap_or(self.client.default_namespace());
-            let response = send(
-                &self.client,
-                Method::POST,
-                self.query.url(Some(namespace), UNDOS),
-            );
+            let url = self.query.url(self.namespace(), UNDOS);
+            let response = send(&self.client, Method::POST, url);
             let why = match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
                 Ok(Ok(plan)) => match reason_to_retry(&plan) {
                     Some(_) if self.args.dry_run && began.elapsed() > LONGEST_RETRY => {

@@ -1,6 +1,7 @@
 //! `xebec history` and `xebec undo`, on masters without nodes.
 
 mod journal;
+mod mistakes;
 mod model;
 mod undo;
 

@@ -79,11 +79,17 @@ pub trait Host: Send + Sync + 'static {
     /// A served kind that passes `test`. The core group goes before other built-in kinds, and these before custom ones.
     fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>>;
 
+    /// All served kinds, in the order of [`Self::find_kind`].
+    fn kinds(&self) -> Vec<Arc<Kind>>;
+
     /// The number of a resource's objects.
     fn count(&self, group: &str, plural: &str) -> usize;
 
     /// Whether the caller of an extension would be authorized for another request.
     async fn allows(&self, caller: &ExtensionRequest<'_>, info: &RequestInfo) -> bool;
+
+    /// Records in the audit log that the caller of an extension has read the object at `path`.
+    fn audit_read(&self, caller: &ExtensionRequest<'_>, path: &str, info: &RequestInfo);
 
     /// Sends JSON through authorization, admission and audit, as if the caller of an extension had sent it.
     async fn write_as(

@@ -8,11 +8,12 @@ use async_trait::async_trait;
 use auth::{RequestInfo, UserInfo};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, USER_AGENT};
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, StatusCode};
 
-use crate::endpoints::body::RequestBody;
+use crate::audit::Received;
+use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::endpoints::origin::Undo;
-use crate::endpoints::{JSON, Request};
+use crate::endpoints::{JSON, Request, Response};
 use crate::handlers::Core;
 use crate::handlers::extension::{ExtensionRequest, Host};
 use crate::proxy::succeeded;
@@ -27,6 +28,17 @@ pub(crate) struct ExtensionHost {
 /// Whether a header says who calls, for impersonation or for the audit log.
 fn describes_caller(name: &HeaderName) -> bool {
     name == USER_AGENT || name == "x-forwarded-for" || name.as_str().starts_with("impersonate-")
+}
+
+/// The user whose credentials the request had, before any impersonation.
+fn authenticated(caller: &ExtensionRequest<'_>) -> Arc<UserInfo> {
+    let impersonator = caller.origin.impersonator.clone();
+    impersonator.unwrap_or_else(|| Arc::new(caller.user.clone()))
+}
+
+/// Of two kinds with the same name, the one with the lower priority value is meant.
+fn priority(kind: &Kind) -> (bool, bool) {
+    (kind.is_custom(), !kind.group.is_empty())
 }
 
 #[async_trait]
@@ -46,9 +58,13 @@ impl Host for ExtensionHost {
     fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
         let served = self.core.registry.snapshot();
         let found = served.table.iter().filter(|kind| test(kind));
-        found
-            .min_by_key(|kind| (kind.is_custom(), !kind.group.is_empty()))
-            .cloned()
+        found.min_by_key(|kind| priority(kind)).cloned()
+    }
+
+    fn kinds(&self) -> Vec<Arc<Kind>> {
+        let mut all = Vec::from_iter(self.core.registry.snapshot().table.iter().cloned());
+        all.sort_by_key(|kind| priority(kind));
+        all
     }
 
     fn count(&self, group: &str, plural: &str) -> usize {
@@ -77,6 +93,26 @@ impl Host for ExtensionHost {
             .is_allowed()
     }
 
+    fn audit_read(&self, caller: &ExtensionRequest<'_>, path: &str, info: &RequestInfo) {
+        let received = Received {
+            path,
+            query: "",
+            headers: caller.headers,
+            remote: caller.origin.remote,
+            in_process: false,
+        };
+        let audit = self.core.audit.as_ref();
+        let user = authenticated(caller);
+        if let Some(mut record) = audit.and_then(|audit| audit.begin(Some(&user), info, &received))
+        {
+            if caller.origin.impersonator.is_some() {
+                record.set_impersonated_user(caller.user);
+            }
+            let response = Response::new(StatusCode::OK, JSON, ResponseBody::default());
+            record.conclude(&mut Ok(response), false);
+        }
+    }
+
     async fn write_as(
         &self,
         caller: &ExtensionRequest<'_>,
@@ -92,7 +128,6 @@ impl Host for ExtensionHost {
         let mut headers =
             HeaderMap::from_iter(described.map(|(name, value)| (name.clone(), value.clone())));
         headers.insert(CONTENT_TYPE, JSON);
-        let authenticated = caller.origin.impersonator.clone();
         let request = Request {
             method,
             path,
@@ -102,7 +137,7 @@ impl Host for ExtensionHost {
             peer: None,
             remote: caller.origin.remote,
             connection: None,
-            user: Some(authenticated.unwrap_or_else(|| Arc::new(UserInfo::clone(caller.user)))),
+            user: Some(authenticated(caller)),
             fence: None,
             upgrade: None,
             undo: Some(Arc::new(undo)),

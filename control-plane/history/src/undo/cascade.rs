@@ -1,196 +1,134 @@
-//! Which change an undo means, what a deletion took along, and in which order it comes back. Pure.
+//! What a deletion took along. Pure.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
-use api_machinery::SignedDuration;
-
-use super::kinds::{SERVICES, stage};
+use super::kinds::SERVICES;
 use crate::api::Action;
-use crate::journal::{CRDS, ENDPOINTS, Entry, NAMESPACES};
+use crate::journal::{CLAIMS, CRDS, ENDPOINTS, Entry, NAMESPACES};
 
-/// What others write this soon after an object's restoration is their reaction to it.
-const REACTION: SignedDuration = SignedDuration::from_mins(1);
-
-/// The change that `user` means by naming only the object, whose `entries` are sorted. A second undo means the same change as the
-/// first, so repeating a command is safe. It is never a creation, whose undo would delete.
-pub(super) fn latest<'a>(entries: &'a [Entry], user: &str) -> Option<&'a Entry> {
-    let (mut found, mut restored): (Option<&Entry>, _) = (None, None);
-    for entry in entries {
-        let change = &entry.change;
-        let is_reaction = change.user != user
-            && restored.is_some_and(|time| change.time.duration_since(time) < REACTION);
-        let ends_found = found.is_some_and(|found| {
-            found.change.action == Action::Delete && found.change.uid == change.uid
-        });
-        match change.action {
-            Action::Create => restored = change.undo_of.map(|_| change.time),
-            Action::Update if change.undo_of.is_some() || is_reaction => {}
-            Action::Finalize if ends_found => {}
-            Action::Update | Action::Delete | Action::Finalize => found = Some(entry),
-        }
+/// Whether the entry can be a part of a cascade, or says that such a part was restored.
+pub(super) fn may_concern(entry: &Entry) -> bool {
+    match entry.change.action {
+        Action::Delete | Action::Finalize => true,
+        Action::Create => entry.change.undo_of.is_some(),
+        Action::Update => false,
     }
-    found
 }
 
-/// Whether [`Cascade::of`] may need the entry.
-pub(super) fn may_concern(root: &Entry, entry: &Entry) -> bool {
-    let is_deletion = entry.change.action == Action::Delete;
-    let is_restoration = entry.change.action == Action::Create && entry.change.undo_of.is_some();
-    entry.change.uid == root.change.uid
-        || match root.change.action {
-            Action::Create | Action::Update => false,
-            Action::Delete => (is_deletion || is_restoration) && entry.change.id > root.change.id,
-            Action::Finalize => is_deletion || is_restoration,
-        }
+/// What a deleted object has in common with the object that took it along.
+#[derive(PartialEq, Eq, Hash)]
+enum Link<'a> {
+    /// The UID of its namespace.
+    Namespace(&'a str),
+    /// The plural and the group of its CRD.
+    Crd((&'a str, &'a str)),
+    /// The UID of an owner.
+    Owner(&'a str),
+    /// The namespace and the name of the Service of these Endpoints.
+    Service(&'a str, &'a str),
 }
 
-/// A change, with the deletions that followed from it.
-pub(super) struct Cascade {
-    /// Dependents come before their owners, so that no controller replaces one with a blank object.
-    pub stages: Vec<Vec<Entry>>,
-    /// The UIDs of all these objects.
-    pub uids: HashSet<String>,
-    /// For each UID, the newest of the changes that [`may_concern`] the root.
-    newest: HashMap<String, (u64, Action)>,
+/// A part of the journal, indexed so that thousands of cascades can be looked up in it.
+pub(super) struct Index<'a> {
+    by_uid: HashMap<&'a str, Vec<&'a Entry>>,
+    deletions: HashMap<Link<'a>, Vec<&'a Entry>>,
+}
+
+/// A deletion, with the deletions that followed from it.
+pub(super) struct Cascade<'a> {
+    /// One entry for each object, the deleted object itself first.
+    pub members: Vec<&'a Entry>,
     /// The journal has dropped or missed a part.
     pub is_incomplete: bool,
 }
 
-impl Cascade {
-    /// `related` is sorted.
-    pub fn of(root: &Entry, related: &[Entry]) -> Self {
-        let own = |action| {
-            related.iter().filter(move |entry| {
-                entry.change.uid == root.change.uid && entry.change.action == action
-            })
-        };
-        let mut root = root;
-        if root.change.action == Action::Finalize {
-            root = own(Action::Delete)
-                .rfind(|entry| entry.change.id < root.change.id)
-                .unwrap_or(root);
-        }
-        let id = root.change.id;
-        let first_from = |action, from| {
-            own(action)
-                .map(|entry| entry.change.id)
-                .find(|id| *id >= from)
-        };
-        let removed = first_from(Action::Finalize, id);
-        // Without the beginning of a namespace's deletion, the journal has nothing older of that namespace.
-        let begin = if root.change.action == Action::Finalize {
-            0
-        } else {
-            id + 1
-        };
-        let span = begin..first_from(Action::Delete, id + 1).unwrap_or(u64::MAX);
-        let restored = first_from(Action::Create, id).unwrap_or(u64::MAX);
-        let is_content = |entry: &Entry| {
+impl<'a> Index<'a> {
+    /// `entries` is sorted.
+    pub fn new(entries: &'a [Entry]) -> Self {
+        let (mut by_uid, mut deletions) = (HashMap::new(), HashMap::new());
+        for entry in entries {
             let change = &entry.change;
-            change.id < restored
-                && match root.change.group_resource() {
-                    NAMESPACES => entry.namespace_uid == root.change.uid,
-                    CRDS => {
-                        root.change.name.split_once('.') == Some((&change.resource, &change.group))
-                    }
-                    _ => false,
+            let own: &mut Vec<_> = by_uid.entry(change.uid.as_str()).or_default();
+            own.push(entry);
+            let mut links = Vec::new();
+            if change.action == Action::Delete
+                || change.action == Action::Finalize && change.group_resource() == CLAIMS
+            {
+                links.push(Link::Namespace(&entry.namespace_uid));
+                links.push(Link::Crd((&change.resource, &change.group)));
+            }
+            if change.cascade {
+                links.extend(entry.owners.iter().map(|uid| Link::Owner(uid)));
+                if change.group_resource() == ENDPOINTS {
+                    links.push(Link::Service(&change.namespace, &change.name));
                 }
+            }
+            for link in links {
+                deletions.entry(link).or_insert_with(Vec::new).push(entry);
+            }
+        }
+        Self { by_uid, deletions }
+    }
+
+    /// The changes of the entry's object, the oldest first.
+    pub fn of_object(&self, entry: &Entry) -> &[&'a Entry] {
+        let found = self.by_uid.get(entry.change.uid.as_str());
+        found.map_or(&[], Vec::as_slice)
+    }
+
+    /// The request to delete the object, if the entry is its removal and the journal still has that request.
+    fn request_of(&self, entry: &'a Entry) -> &'a Entry {
+        let mut own = self.of_object(entry).iter().copied();
+        let previous = own.rfind(|other| other.change.id < entry.change.id);
+        let is_request = |previous: &&Entry| {
+            (previous.change.action, entry.change.action) == (Action::Delete, Action::Finalize)
         };
-        let deletions = related.iter().filter(|entry| {
-            entry.change.action == Action::Delete && span.contains(&entry.change.id)
-        });
-        let content = Vec::from_iter(deletions.clone().filter(|entry| is_content(entry)));
-        let is_incomplete = match (root.change.action, root.change.group_resource()) {
-            (Action::Finalize, _) => true,
-            (Action::Delete, NAMESPACES) => removed.is_none(),
+        previous.filter(is_request).unwrap_or(entry)
+    }
+
+    pub fn cascade(&self, deletion: &'a Entry) -> Cascade<'a> {
+        let root = self.request_of(deletion);
+        let (change, id) = (&root.change, root.change.id);
+        let next = |action| {
+            let own = self.of_object(root).iter().map(|entry| &entry.change);
+            let mut later = own.filter(|other| other.id > id && other.action == action);
+            later.next().map(|other| other.id)
+        };
+        // Without the beginning of a namespace's deletion, the journal has nothing older of that namespace.
+        let lacks_request = change.action == Action::Finalize;
+        let span = if lacks_request { 0 } else { id + 1 }..next(Action::Delete).unwrap_or(u64::MAX);
+        let linked = |link: Link<'a>| {
+            let all = self.deletions.get(&link).into_iter().flatten().copied();
+            Vec::from_iter(all.filter(|entry| span.contains(&entry.change.id)))
+        };
+        let mut content = match (change.group_resource(), change.name.split_once('.')) {
+            (NAMESPACES, _) => linked(Link::Namespace(&change.uid)),
+            (CRDS, Some(resource)) => linked(Link::Crd(resource)),
+            _ => Vec::new(),
+        };
+        let restored = next(Action::Create).unwrap_or(u64::MAX);
+        content.retain(|entry| entry.change.id < restored);
+        let is_incomplete = match change.group_resource() {
+            NAMESPACES => lacks_request || next(Action::Finalize).is_none(),
             _ => content.len() < root.instances,
         };
-        let collected = deletions.filter(|entry| entry.change.cascade);
-        let members = with_dependents([root].into_iter().chain(content), collected);
-        let newest = related
-            .iter()
-            .filter(|entry| entry.change.action != Action::Finalize);
-        Self {
-            stages: stages(&members),
-            uids: members.keys().map(|uid| (*uid).to_owned()).collect(),
-            newest: newest
-                .map(|entry| {
-                    (
-                        entry.change.uid.clone(),
-                        (entry.change.id, entry.change.action),
-                    )
-                })
-                .collect(),
+        let (mut members, mut seen) = (Vec::new(), HashSet::new());
+        let mut queue = VecDeque::from_iter([root].into_iter().chain(content));
+        while let Some(entry) = queue.pop_front() {
+            let change = &entry.change;
+            if !seen.insert(&change.uid) {
+                continue;
+            }
+            members.push(entry);
+            if change.group_resource() == SERVICES {
+                let endpoints = linked(Link::Service(&change.namespace, &change.name));
+                queue.extend(endpoints.first());
+            }
+            queue.extend(linked(Link::Owner(&change.uid)));
+        }
+        Cascade {
+            members,
             is_incomplete,
         }
     }
-
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.stages.iter().flatten()
-    }
-
-    /// A change of the entry's object after the entry's own.
-    pub fn later(&self, entry: &Entry) -> Option<(u64, Action)> {
-        self.newest
-            .get(&entry.change.uid)
-            .copied()
-            .filter(|(id, _)| *id > entry.change.id)
-    }
-}
-
-type ByUid<'a> = BTreeMap<&'a str, &'a Entry>;
-
-/// The `first` entries, and those of the `collected` that they owned, directly or not.
-fn with_dependents<'a>(
-    first: impl Iterator<Item = &'a Entry>,
-    collected: impl Iterator<Item = &'a Entry>,
-) -> ByUid<'a> {
-    let mut dependents = HashMap::<&str, Vec<&Entry>>::new();
-    let name = |entry: &'a Entry| (&entry.change.namespace, &entry.change.name);
-    let mut endpoints = HashMap::new();
-    for entry in collected {
-        if entry.change.group_resource() == ENDPOINTS {
-            endpoints.entry(name(entry)).or_insert(entry);
-        }
-        for owner in &entry.owners {
-            dependents.entry(owner).or_default().push(entry);
-        }
-    }
-    let (mut members, mut queue) = (ByUid::new(), VecDeque::from_iter(first));
-    while let Some(entry) = queue.pop_front() {
-        members.entry(&entry.change.uid).or_insert(entry);
-        if entry.change.group_resource() == SERVICES {
-            queue.extend(endpoints.remove(&name(entry)));
-        }
-        queue.extend(
-            dependents
-                .remove(entry.change.uid.as_str())
-                .unwrap_or_default(),
-        );
-    }
-    members
-}
-
-fn stages(members: &ByUid<'_>) -> Vec<Vec<Entry>> {
-    /// Owner references may form a cycle.
-    const DEPTH_LIMIT: usize = 16;
-    let mut stages = BTreeMap::<_, Vec<Entry>>::new();
-    for entry in members.values() {
-        let ancestors = std::iter::successors(Some(entry), |entry| {
-            entry
-                .owners
-                .iter()
-                .find_map(|uid| members.get(uid.as_str()))
-        });
-        let depth = ancestors.take(DEPTH_LIMIT).count();
-        stages
-            .entry((stage(entry), Reverse(depth)))
-            .or_default()
-            .push(Entry::clone(entry));
-    }
-    for entries in stages.values_mut() {
-        entries.sort_by_cached_key(|entry| (entry.change.namespace.clone(), entry.change.object()));
-    }
-    stages.into_values().collect()
 }

@@ -22,7 +22,7 @@ pub(super) enum Stage {
     Identity,
     /// What pods need, and what restricts them.
     Configuration,
-    /// A new quota rejects what it counts until its controller has seen it.
+    /// After the objects above, so that a namespace that was over its quota gets its Secrets and claims back.
     Quota,
     Workload,
     /// Their webhooks may be among the workloads.

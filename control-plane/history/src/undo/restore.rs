@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 use super::Undo;
 use super::decision::Decision;
 use super::kinds::{self, ACCOUNTS, PODS, SERVICES};
+use super::targets::{Goal, Target};
 use crate::api::{Action, Effect};
 use crate::caller::namespace_uid;
 use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES, SECRETS};
 use crate::record::TOKEN_ACCOUNT;
 use crate::states::content;
 
-const OWNERS: &[&str] = &["metadata", "ownerReferences"];
+pub(super) const OWNERS: &[&str] = &["metadata", "ownerReferences"];
 /// What an object that is overwritten keeps of its own.
 const KEPT: [&[&str]; 7] = [
     &["metadata", "uid"],
@@ -29,18 +30,20 @@ impl Undo<'_> {
     /// `current` is the object that has its name now.
     pub(super) async fn decide_deletion(
         &self,
-        entry: &Entry,
+        target: &Target,
         current: Option<Value>,
     ) -> Result<Decision, Status> {
+        let entry = &target.entry;
+        let current = current.filter(|current| !self.deletes(current));
         let is_back = current.as_ref().is_some_and(|current| {
             current.uid() == entry.change.uid && !current.is_being_deleted()
         });
         if is_back && entry.owners.is_empty() {
             return Ok(Decision::unchanged());
         }
-        if !is_back && let Some(later) = self.cascade.later(entry) {
+        if !is_back && let Some(later) = target.later {
             return Ok(match later {
-                (id, Action::Delete) if self.is_root(entry) => Decision::new(
+                (id, Action::Delete) if target.is_root => Decision::new(
                     Effect::Conflict,
                     format!("it was restored, and deleted again by change {id}"),
                 ),
@@ -53,10 +56,15 @@ impl Undo<'_> {
         let Some(states) = journal::states(self.caller.host.store(), entry).await? else {
             return Ok(Decision::unreadable());
         };
-        let mut earlier = states.before;
-        if let Some(why) = kinds::reason_to_skip(entry, &earlier, self.is_root(entry)) {
+        if let Some(why) = kinds::reason_to_skip(entry, &states.before, target.is_root) {
             return Ok(Decision::new(Effect::Skip, why));
         }
+        let reverted = self.revert_updates(target, &states.before).await?;
+        let mut earlier = match reverted.effect {
+            Effect::Conflict if !is_back => return Ok(reverted),
+            effect if effect.writes() => reverted.body,
+            _ => states.before,
+        };
         for field in [
             "resourceVersion",
             "deletionTimestamp",
@@ -65,17 +73,23 @@ impl Undo<'_> {
             earlier.remove_field(&["metadata", field]);
         }
         Ok(match current {
-            None => self.restore(entry, earlier).await?,
+            None => self.restore(target, earlier).await?,
             Some(current) if current.is_being_deleted() => waiting(&current),
             Some(current) if is_back => link(current, self.living_owners(&earlier).await?),
-            Some(current) => self.replace(entry, earlier, &current),
+            Some(current) => self.replace(target, earlier, &current),
         })
+    }
+
+    /// Whether an earlier stage of this undo deletes the object.
+    fn deletes(&self, object: &Value) -> bool {
+        let target = self.target(object.uid(), Goal::Delete);
+        target.is_some_and(|target| self.decide_creation(target, Some(object)).effect.writes())
     }
 
     /// Why the object has no place to come back to.
     fn obstacle(&self, entry: &Entry) -> Option<String> {
         let (change, namespace) = (&entry.change, &entry.change.namespace);
-        if !namespace.is_empty() && !self.cascade.uids.contains(&entry.namespace_uid) {
+        if !namespace.is_empty() && !self.restores(&entry.namespace_uid) {
             match namespace_uid(self.caller.host, namespace) {
                 None => {
                     return Some(format!(
@@ -98,11 +112,10 @@ impl Undo<'_> {
                 )
             });
         }
-        let mut containers = self
-            .cascade
-            .entries()
-            .take_while(|other| kinds::stage(other) == kinds::Stage::Container);
-        let comes_back = containers
+        let restored = self.targets().filter(|other| other.goal == Goal::Restore);
+        let comes_back = restored
+            .map(|other| &other.entry)
+            .take_while(|other| kinds::stage(other) == kinds::Stage::Container)
             .any(|other| other.change.group_resource() == CRDS && other.change.name == crd);
         (!comes_back).then(|| format!("its CRD is gone; first run `xebec undo crd/{crd}`"))
     }
@@ -116,9 +129,7 @@ impl Undo<'_> {
                 .objects
                 .owner_uid(reference, object.namespace())
                 .await?;
-            if let Some(uid) =
-                now.filter(|uid| uid == earlier || self.cascade.uids.contains(earlier))
-            {
+            if let Some(uid) = now.filter(|uid| uid == earlier || self.restores(earlier)) {
                 let mut reference = reference.clone();
                 reference.set(&["uid"], uid);
                 living.push(reference);
@@ -127,7 +138,8 @@ impl Undo<'_> {
         Ok(living)
     }
 
-    async fn restore(&self, entry: &Entry, mut object: Value) -> Result<Decision, Status> {
+    async fn restore(&self, target: &Target, mut object: Value) -> Result<Decision, Status> {
+        let entry = &target.entry;
         let owners = self.living_owners(&object).await?;
         put(
             &mut object,
@@ -140,7 +152,7 @@ impl Undo<'_> {
         decision.marks.generation = decision.body.number(&["metadata", "generation"]);
         Ok(match change.group_resource() {
             PODS => kinds::pod(decision),
-            ("batch", "jobs") => kinds::job(decision, self.root.change.time),
+            ("batch", "jobs") => kinds::job(decision, target.cause.time),
             ("batch", "cronjobs") => kinds::cron_job(decision),
             ("apps", "statefulsets") => kinds::stateful_set(decision),
             SECRETS => self.restore_secret(decision).await?,
@@ -202,7 +214,7 @@ impl Undo<'_> {
                 decision.body.remove_field(&["data", "token"]);
                 decision.noted("its ServiceAccount was replaced, so it gets a new token")
             }
-            None if !self.cascade.uids.contains(earlier) => Decision::new(
+            None if !self.restores(earlier) => Decision::new(
                 Effect::Conflict,
                 format!(
                     "its ServiceAccount is gone; first undo the deletion of serviceaccount/{name}"
@@ -215,7 +227,8 @@ impl Undo<'_> {
     }
 
     /// Another object has taken the name.
-    fn replace(&self, entry: &Entry, mut earlier: Value, current: &Value) -> Decision {
+    fn replace(&self, target: &Target, mut earlier: Value, current: &Value) -> Decision {
+        let entry = &target.entry;
         for field in KEPT {
             put(&mut earlier, field, current.field(field).cloned());
         }
@@ -227,7 +240,7 @@ impl Undo<'_> {
                 Effect::Conflict,
                 format!(
                     "a newer claim has this name; scale its workload to 0, delete it, and undo with --change {}",
-                    self.root.change.id
+                    target.cause.id
                 ),
             ),
             SECRETS

@@ -8,108 +8,182 @@ use serde_json::{Value, json};
 use super::Undo;
 use super::decision::Decision;
 use super::kinds::{Stage, stage};
-use super::restore::put;
+use super::reactions::owners_without_pods;
+use super::restore::{OWNERS, put};
+use super::targets::Target;
 use crate::api::Effect;
-use crate::journal::{self, Entry};
+use crate::journal::{self, CLAIMS};
 use crate::states::{States, content};
 
 const MANAGERS: &[&str] = &["metadata", "managedFields"];
 /// Conflicting fields that a note names.
 const NAMED_FIELDS_LIMIT: usize = 5;
 
+/// Whether the object is still the one that the target's change wrote.
+fn is_same(target: &Target, current: &Value) -> bool {
+    current.uid() == target.entry.change.uid && !current.is_being_deleted()
+}
+
+/// Takes a claim from the pod with which the garbage collector would delete it.
+pub(super) fn keep_claim(target: &Target, current: Option<Value>) -> Decision {
+    let claim = current.filter(|claim| is_same(target, claim));
+    let Some((owners, mut claim)) =
+        claim.and_then(|claim| Some((owners_without_pods(&claim)?, claim)))
+    else {
+        return Decision::unchanged();
+    };
+    put(
+        &mut claim,
+        OWNERS,
+        (!owners.is_empty()).then(|| owners.into()),
+    );
+    Decision::write(Effect::Revert, claim).noted("the claim is no longer deleted with its pod")
+}
+
 impl Undo<'_> {
-    pub(super) fn decide_creation(&self, entry: &Entry, current: Option<Value>) -> Decision {
-        let uid = &entry.change.uid;
-        if current.is_none_or(|current| current.uid() != uid || current.is_being_deleted()) {
+    pub(super) fn decide_creation(&self, target: &Target, current: Option<&Value>) -> Decision {
+        let (entry, query) = (&target.entry, &self.caller.query);
+        if !current.is_some_and(|current| is_same(target, current)) {
             return Decision::unchanged();
         }
-        if let Some((id, _)) = self
-            .cascade
-            .later(entry)
-            .filter(|_| !self.caller.query.overwrite)
-        {
-            return Decision::new(
-                Effect::Conflict,
-                format!("change {id} has modified it since; --overwrite deletes it anyway"),
-            );
+        let conflict = match target.later {
+            Some((id, _)) => Some(format!(
+                "change {id} has modified it since; --overwrite deletes it anyway"
+            )),
+            None if stage(entry) == Stage::Container => {
+                Some("it may contain newer objects; --overwrite deletes them too".to_owned())
+            }
+            // Nobody has named this creation.
+            None if entry.change.group_resource() == CLAIMS
+                && !query.changes.contains(&entry.change.id) =>
+            {
+                Some("its volume may hold data; --overwrite deletes it anyway".to_owned())
+            }
+            None => None,
+        };
+        if let Some(note) = conflict.filter(|_| !query.overwrite) {
+            return Decision::new(Effect::Conflict, note);
         }
-        if stage(entry) == Stage::Container && !self.caller.query.overwrite {
-            return Decision::new(
-                Effect::Conflict,
-                "it may contain newer objects; --overwrite deletes them too",
-            );
-        }
-        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background", "preconditions": {"uid": uid}});
+        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background", "preconditions": {"uid": entry.change.uid}});
         Decision::write(Effect::Delete, options).noted("with all that it owns or contains")
     }
 
-    pub(super) async fn decide_update(
+    pub(super) async fn decide_updates(
         &self,
-        entry: &Entry,
+        target: &Target,
         current: Option<Value>,
     ) -> Result<Decision, Status> {
-        let Some(current) = current.filter(|current| current.uid() == entry.change.uid) else {
-            return Ok(Decision::new(
+        match current.filter(|current| current.uid() == target.entry.change.uid) {
+            Some(current) => self.revert_updates(target, &current).await,
+            None => Ok(Decision::new(
                 Effect::Conflict,
                 "it has been deleted since; first undo that",
-            ));
-        };
-        let states = journal::states(self.caller.host.store(), entry).await?;
-        Ok(states.map_or_else(Decision::unreadable, |states| {
-            revert(&states, current, self.caller.query.overwrite)
-        }))
+            )),
+        }
+    }
+
+    /// Reverts the target's updates in `object`. It holds the states of one update at a time, because an object can have thousands.
+    pub(super) async fn revert_updates(
+        &self,
+        target: &Target,
+        object: &Value,
+    ) -> Result<Decision, Status> {
+        if target.updates.is_empty() {
+            return Ok(Decision::unchanged());
+        }
+        let mut revert = Revert::new(object);
+        for update in &target.updates {
+            let Some(states) = journal::states(self.caller.host.store(), update).await? else {
+                return Ok(Decision::unreadable());
+            };
+            let versions = [states.before.api_version(), states.after.api_version()];
+            if versions != [target.entry.api_version.as_str(); 2] {
+                let note = format!("change {} was stored in another version", update.change.id);
+                return Ok(Decision::new(Effect::Conflict, note));
+            }
+            revert.update(&states);
+        }
+        Ok(revert.decide(self.caller.query.overwrite))
     }
 }
 
-/// Gives the fields that the change touched their earlier values, and leaves all others as they are now. A list is one field.
-fn revert(states: &States, current: Value, overwrite: bool) -> Decision {
-    if states.before.api_version() != states.after.api_version() {
-        return Decision::new(
-            Effect::Conflict,
-            "this change also moved it to another storage version",
-        );
+/// Gives the fields that updates touched their earlier values, and leaves all others as they are now. A list is one field.
+struct Revert<'a> {
+    current: &'a Value,
+    object: Value,
+    /// The paths of the fields that did not have the value which an update gave them.
+    conflicts: BTreeSet<Vec<String>>,
+    has_content: bool,
+    /// No other write has changed the field managers.
+    keeps_managers: bool,
+}
+
+impl<'a> Revert<'a> {
+    fn new(current: &'a Value) -> Self {
+        Self {
+            current,
+            object: current.clone(),
+            conflicts: BTreeSet::new(),
+            has_content: false,
+            keeps_managers: true,
+        }
     }
-    let (before, after) = (content(&states.before), content(&states.after));
-    if before == after {
-        return Decision::new(
-            Effect::Skip,
-            "the change touched only its status or its field managers",
-        );
+
+    /// Reverts one update. The newest must come first.
+    fn update(&mut self, states: &States) {
+        let (before, after) = (content(&states.before), content(&states.after));
+        self.has_content |= before != after;
+        let mut merge = Merge {
+            object: &mut self.object,
+            path: Vec::new(),
+            conflicts: &mut self.conflicts,
+        };
+        merge.field(Some(&before), Some(&after));
+        self.keeps_managers &= managers(&self.object, false) == managers(&states.after, false);
+        if self.current.field(MANAGERS).is_some() {
+            let earlier = [
+                managers(&states.before, false),
+                managers(self.current, true),
+            ];
+            self.object.set(MANAGERS, earlier.concat());
+        }
     }
-    let mut merge = Merge {
-        object: current.clone(),
-        path: Vec::new(),
-        conflicts: Vec::new(),
-    };
-    merge.field(Some(&before), Some(&after));
-    let Merge {
-        mut object,
-        mut conflicts,
-        ..
-    } = merge;
-    if object == current {
-        return Decision::unchanged();
+
+    fn decide(self, overwrite: bool) -> Decision {
+        let Self {
+            current,
+            mut object,
+            ..
+        } = self;
+        if !self.has_content {
+            let note = "the change touched only its status or its field managers";
+            return Decision::new(Effect::Skip, note);
+        }
+        if content(&object) == content(current) {
+            return Decision::unchanged();
+        }
+        // Later writes have their own managers. The undo then owns what it changes, like any other update.
+        if !self.keeps_managers {
+            put(&mut object, MANAGERS, current.field(MANAGERS).cloned());
+        }
+        // A field that has its first value again is no conflict, whatever values it had in between.
+        let changed = self.conflicts.iter().filter(|path| {
+            let path = Vec::from_iter(path.iter().map(String::as_str));
+            object.field(&path) != current.field(&path)
+        });
+        let fields = Vec::from_iter(changed.take(NAMED_FIELDS_LIMIT).map(|path| path.join(".")));
+        let note = format!("{} changed again since", fields.join(", "));
+        let mut decision = match (fields.is_empty(), overwrite) {
+            (true, _) => Decision::write(Effect::Revert, object),
+            (false, true) => Decision::write(Effect::Overwrite, object).noted(note),
+            (false, false) => Decision::new(
+                Effect::Conflict,
+                format!("{note}; --overwrite discards that"),
+            ),
+        };
+        decision.marks.keeps_managers = self.keeps_managers;
+        decision
     }
-    conflicts.truncate(NAMED_FIELDS_LIMIT);
-    let note = format!("{} changed again since", conflicts.join(", "));
-    // Later writes have their own managers. The undo then owns what it changes, like any other update.
-    let keeps_managers = managers(&current, false) == managers(&states.after, false);
-    if keeps_managers && current.field(MANAGERS).is_some() {
-        object.set(
-            MANAGERS,
-            [managers(&states.before, false), managers(&current, true)].concat(),
-        );
-    }
-    let mut decision = match (conflicts.is_empty(), overwrite) {
-        (true, _) => Decision::write(Effect::Revert, object),
-        (false, true) => Decision::write(Effect::Overwrite, object).noted(note),
-        (false, false) => Decision::new(
-            Effect::Conflict,
-            format!("{note}; --overwrite discards that"),
-        ),
-    };
-    decision.marks.keeps_managers = keeps_managers;
-    decision
 }
 
 fn managers(object: &Value, of_status: bool) -> Vec<Value> {
@@ -123,9 +197,9 @@ fn managers(object: &Value, of_status: bool) -> Vec<Value> {
 
 /// A three-way merge into `object`.
 struct Merge<'a> {
-    object: Value,
+    object: &'a mut Value,
     path: Vec<&'a str>,
-    conflicts: Vec<String>,
+    conflicts: &'a mut BTreeSet<Vec<String>>,
 }
 
 impl<'a> Merge<'a> {
@@ -133,7 +207,7 @@ impl<'a> Merge<'a> {
         let now = self
             .path
             .iter()
-            .try_fold(&self.object, |value, key| value.get(key));
+            .try_fold(&*self.object, |value, key| value.get(key));
         if before == after || now == before {
             return;
         }
@@ -155,9 +229,10 @@ impl<'a> Merge<'a> {
             return;
         }
         if now != after {
-            self.conflicts.push(self.path.join("."));
+            let path = self.path.iter().map(|key| (*key).to_owned());
+            self.conflicts.insert(path.collect());
         }
-        put(&mut self.object, &self.path, before.cloned());
+        put(self.object, &self.path, before.cloned());
     }
 }
 
@@ -179,7 +254,32 @@ mod tests {
         })
     }
 
+    fn revert_all(updates: &[States], current: &Value, overwrite: bool) -> Decision {
+        let mut revert = Revert::new(current);
+        updates
+            .iter()
+            .rev()
+            .for_each(|states| revert.update(states));
+        revert.decide(overwrite)
+    }
+
+    fn revert(states: &States, current: Value, overwrite: bool) -> Decision {
+        let (before, after) = (states.before.clone(), states.after.clone());
+        revert_all(&[States { before, after }], &current, overwrite)
+    }
+
     proptest! {
+        #[test]
+        fn several_updates_are_reverted_at_once_and_only_once(specs in prop::collection::vec(spec(), 2..6)) {
+            let objects = Vec::from_iter(specs.iter().map(|spec| json!({"kind": "Widget", "spec": spec})));
+            let (first, last) = (&objects[0], &objects[objects.len() - 1]);
+            prop_assume!(first != last);
+            let updates = Vec::from_iter(objects.windows(2).map(|pair| States { before: pair[0].clone(), after: pair[1].clone() }));
+            let decision = revert_all(&updates, last, false);
+            prop_assert_eq!((decision.effect, &decision.body), (Effect::Revert, first));
+            prop_assert_eq!(revert_all(&updates, first, false).effect, Effect::Unchanged);
+        }
+
         #[test]
         fn a_revert_keeps_later_changes_and_can_be_repeated(before in spec(), after in spec(), later in spec()) {
             prop_assume!(before != after);

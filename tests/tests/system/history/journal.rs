@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use tests::{Cluster, Kubectl, Machine, Network, RELEASES, binary, contains, released_at, run};
+use tests::{Cluster, Kubectl, Machine, Network, binary, contains, released, run};
 
 use super::{changes, fails, get, try_xebec, until, xebec};
 
@@ -107,7 +107,17 @@ fn secrets_are_encrypted_hidden_and_can_be_purged() -> Result<()> {
             "{shown}"
         );
     }
+    let reads = || {
+        let log = std::fs::read_to_string(cluster.data_dir().join("server/audit.log"))?;
+        let parts = ["\"get\"", "/secrets/db\"", "\"xebec/"];
+        let is_read = |line: &&str| parts.iter().all(|part| line.contains(part));
+        anyhow::Ok(log.lines().filter(is_read).count())
+    };
     contains(&xebec(kubectl, "history secret/db --show-secrets")?, marker)?;
+    until("only the diff that showed the values is audited", || {
+        ensure!(reads()? == 1);
+        Ok(())
+    })?;
     let files = run(
         Command::new("grep")
             .args(["-rl", marker])
@@ -193,20 +203,18 @@ fn a_large_deletion_does_not_fill_the_quota() -> Result<()> {
 }
 
 #[test]
-fn nothing_is_recorded_beside_an_older_master_and_a_rollback_works() -> Result<()> {
+fn a_master_of_the_last_release_shares_the_journal() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let Some(old) = released_at(RELEASES[2], &directory)? else {
+    let Some(old) = released(&directory)? else {
         return Ok(());
     };
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
-    let mut first =
-        Machine::start_program(old.clone(), network.host(11)?, "server", "first", &flags)?;
+    let mut first = Machine::start_program(old, network.host(11)?, "server", "first", &flags)?;
     let old_kubectl = &first.kubectl()?;
     let token = until("the master is ready", || {
         xebec(old_kubectl, "token create --role=server")
     })?;
-    fails(old_kubectl, "history", "0.4 or later")?;
     flags.extend([
         format!("--join=https://{}:6443", first.host.address),
         format!("--token={}", token.trim()),
@@ -216,25 +224,17 @@ fn nothing_is_recorded_beside_an_older_master_and_a_rollback_works() -> Result<(
     until("the master is ready", || {
         kubectl.run("create secret generic db")
     })?;
-    contains(&try_xebec(kubectl, "history")?.stderr, "first runs 0.3.0")?;
-    ensure!(changes(kubectl, "-A")?.is_empty());
-
-    fails(kubectl, "undo secret/db --yes", "may not be recorded")?;
-    first.upgrade(binary()?)?;
-    until("the journal records", || {
-        ensure!(!xebec(kubectl, "history -o json")?.contains("paused"));
-        kubectl.run("delete secret db --ignore-not-found")
-    })?;
-    first.upgrade(old)?;
-    until("0.3 works with the journal's keys", || {
-        xebec(old_kubectl, "secrets-encrypt rotate-keys")
-    })?;
-    first.upgrade(binary()?)?;
-    until("the keys are rotated", || {
-        xebec(old_kubectl, "secrets-encrypt rotate-keys")
-    })?;
-    until("the Secret is restored", || {
-        xebec(kubectl, "undo secret/db --yes")
-    })?;
-    kubectl.run("get secret db").map(drop)
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    kubectl.run_with("create -f -", &claim.to_string())?;
+    for (deleting, undoing) in [(kubectl, old_kubectl), (old_kubectl, kubectl)] {
+        deleting.run("delete secret/db pvc/data")?;
+        for object in ["secret/db", "pvc/data"] {
+            contains(
+                &xebec(undoing, &format!("undo {object} --yes"))?,
+                "is undone.",
+            )?;
+        }
+    }
+    kubectl.run("get secret/db pvc/data").map(drop)
 }

@@ -1,0 +1,71 @@
+//! Which kinds a type on a command line means, by kubectl's rules. Pure.
+//!
+//! Upstream: `staging/src/k8s.io/cli-runtime/pkg/resource/builder.go`.
+
+use std::sync::Arc;
+
+use api_machinery::Kind;
+
+use crate::journal::Entry;
+
+/// One word of a list such as `deploy,ing`.
+pub(crate) enum Type {
+    /// One served kind, or those of a category.
+    Served(Vec<Arc<Kind>>),
+    /// No served kind has this name. The journal may know it from a CRD that was deleted.
+    Unserved(String),
+}
+
+/// How well the end of `NAME[.VERSION][.GROUP]` fits a kind. The lowest value fits best.
+fn group_rank(suffix: &str, group: &str, serves: impl Fn(&str) -> bool) -> Option<usize> {
+    let versioned = suffix.split_once('.');
+    [
+        versioned.is_some_and(|(version, rest)| rest == group && serves(version)),
+        suffix == group,
+        group.starts_with(suffix),
+    ]
+    .iter()
+    .position(|fits| *fits)
+}
+
+impl Type {
+    /// Among kinds that fit equally well, the first of `kinds` is meant.
+    pub fn resolve(word: &str, kinds: &[Arc<Kind>]) -> Self {
+        let (name, suffix) = word.split_once('.').unwrap_or((word, ""));
+        let stored = || kinds.iter().filter(|kind| kind.is_stored());
+        let named = stored().filter(|kind| {
+            let names = [&kind.plural, &kind.singular, &kind.kind].into_iter();
+            let mut names = names.chain(&kind.short_names);
+            names.any(|one| one.eq_ignore_ascii_case(name))
+        });
+        let ranked = named.filter_map(|kind| {
+            let rank = group_rank(suffix, &kind.group, |version| kind.serves(version))?;
+            Some((rank, kind))
+        });
+        if let Some((_, kind)) = ranked.min_by_key(|(rank, _)| *rank) {
+            return Self::Served(vec![kind.clone()]);
+        }
+        let in_category = stored().filter(|kind| kind.categories.iter().any(|one| *one == word));
+        let in_category = Vec::from_iter(in_category.cloned());
+        if in_category.is_empty() {
+            Self::Unserved(word.to_owned())
+        } else {
+            Self::Served(in_category)
+        }
+    }
+
+    pub fn matches(&self, entry: &Entry) -> bool {
+        let change = &entry.change;
+        match self {
+            Self::Served(kinds) => kinds
+                .iter()
+                .any(|kind| (&*kind.group, &*kind.plural) == change.group_resource()),
+            Self::Unserved(word) => {
+                let (name, suffix) = word.split_once('.').unwrap_or((word, ""));
+                let names = [&change.resource, &change.kind];
+                names.iter().any(|one| one.eq_ignore_ascii_case(name))
+                    && group_rank(suffix, &change.group, |_| true).is_some()
+            }
+        }
+    }
+}

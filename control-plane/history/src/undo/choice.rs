@@ -1,0 +1,161 @@
+//! Which of the journal's changes a name or a period means. Pure.
+
+use std::collections::HashSet;
+
+use api_machinery::SignedDuration;
+
+use crate::api::Action;
+use crate::journal::{CLAIMS, Entry};
+
+/// What others write this soon after an object's restoration is their reaction to it.
+const REACTION: SignedDuration = SignedDuration::from_mins(1);
+
+/// The changes that a user may mean by naming only an object. A creation is never among them, because its undo would delete.
+#[derive(Default)]
+pub(super) struct Candidates<'a> {
+    /// The last deletion of an object of this name.
+    pub deletion: Option<&'a Entry>,
+    /// The last update, if it followed that deletion.
+    pub update: Option<&'a Entry>,
+    /// An undo of the deletion has restored the object.
+    pub is_restored: bool,
+}
+
+/// `entries` are those of one name, sorted. The writes of an undo do not count, so repeating a command means the same change.
+pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
+    let (mut found, mut restored) = (Candidates::default(), None);
+    for entry in entries {
+        let change = &entry.change;
+        let is_reaction = change.user != user
+            && restored.is_some_and(|time| change.time.duration_since(time) < REACTION);
+        let deletion = found.deletion.map(|deletion| &deletion.change);
+        let was_deleted = deletion.is_some_and(|deletion| deletion.uid == change.uid);
+        match change.action {
+            Action::Create => {
+                restored = change.undo_of.map(|_| change.time);
+                found.is_restored |= was_deleted;
+            }
+            Action::Update if change.undo_of.is_some() || is_reaction => {}
+            Action::Update => found.update = Some(entry),
+            Action::Finalize if was_deleted && !found.is_restored => {}
+            Action::Delete | Action::Finalize => {
+                found = Candidates {
+                    deletion: Some(entry),
+                    ..Candidates::default()
+                };
+            }
+        }
+    }
+    found
+}
+
+/// The changes of a period.
+pub(super) struct Period<'a> {
+    pub changes: Vec<&'a Entry>,
+    /// The changes that followed an earlier undo of this period. They may be repairs, so a repeated command leaves them alone.
+    pub after_undo: Vec<&'a Entry>,
+}
+
+/// `entries` are all of the period, sorted, also those that `is_wanted` rejects. A cascade comes back with the deletion that caused it.
+pub(super) fn in_period<'a>(
+    entries: &'a [Entry],
+    is_wanted: impl Fn(&Entry) -> bool,
+) -> Period<'a> {
+    let (mut changes, mut after_undo) = (Vec::new(), Vec::new());
+    let (mut ids, mut deleted, mut is_undone) = (HashSet::new(), HashSet::new(), false);
+    for entry in entries {
+        let change = &entry.change;
+        is_undone |= change.undo_of.is_some_and(|id| ids.contains(&id));
+        if change.action == Action::Delete {
+            deleted.insert(&change.uid);
+        }
+        let is_cause = match change.action {
+            Action::Finalize => change.group_resource() == CLAIMS && !deleted.contains(&change.uid),
+            _ => !change.cascade && change.undo_of.is_none(),
+        };
+        if !is_cause || !is_wanted(entry) {
+            continue;
+        }
+        if is_undone {
+            after_undo.push(entry);
+        } else {
+            ids.insert(change.id);
+            changes.push(entry);
+        }
+    }
+    Period {
+        changes,
+        after_undo,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::targets::tests::journal;
+    use super::*;
+
+    #[test]
+    fn a_name_means_its_last_deletion_or_a_later_update() {
+        let check = |actions: &[&str], expect: (Option<u64>, Option<u64>, bool)| {
+            let lines = actions
+                .iter()
+                .map(|line| line.replacen(' ', " namespaces/shop ", 1));
+            let lines = Vec::from_iter(lines);
+            let entries = journal(&Vec::from_iter(lines.iter().map(String::as_str)));
+            let found = by_name(&entries, "");
+            let id = |entry: Option<&Entry>| entry.map(|entry| entry.change.id);
+            assert_eq!(
+                (id(found.deletion), id(found.update), found.is_restored),
+                expect,
+                "{actions:?}"
+            );
+        };
+        check(&["create a"], (None, None, false));
+        check(&["update a", "update a undo=1"], (None, Some(1), false));
+        check(
+            &["update a", "delete a", "finalize a"],
+            (Some(2), None, false),
+        );
+        check(&["finalize a"], (Some(1), None, false));
+        check(
+            &["delete a", "create b", "update b"],
+            (Some(1), Some(3), false),
+        );
+        check(
+            &["delete a", "create a undo=1", "update a"],
+            (Some(1), Some(3), true),
+        );
+        check(
+            &["delete a", "create a undo=1", "finalize a"],
+            (Some(3), None, false),
+        );
+    }
+
+    #[test]
+    fn a_period_ends_where_its_undo_began() {
+        let entries = journal(&[
+            "update secrets/earlier a undo=99",
+            "delete deployments.apps/web b user=ci",
+            "delete replicasets.apps/web-1 c owner=b cascade",
+            "update secrets/other d user=operator",
+            "delete persistentvolumeclaims/data e user=ci",
+            "finalize persistentvolumeclaims/data e",
+            "finalize persistentvolumeclaims/old f",
+            "create persistentvolumeclaims/data e undo=5",
+            "update namespaces/shop n user=ci",
+        ]);
+        let check = |user: Option<&str>, changes: &[u64]| {
+            let period = in_period(&entries, |entry| {
+                user.is_none_or(|user| user == entry.change.user)
+            });
+            let ids =
+                |entries: Vec<&Entry>| Vec::from_iter(entries.iter().map(|entry| entry.change.id));
+            assert_eq!(
+                (ids(period.changes), ids(period.after_undo)),
+                (changes.to_vec(), vec![9])
+            );
+        };
+        check(None, &[2, 4, 5, 7]);
+        check(Some("ci"), &[2, 5]);
+    }
+}

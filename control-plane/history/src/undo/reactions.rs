@@ -1,0 +1,149 @@
+//! Changes that Xebec's own controllers made because of a change, and that no owner reference ties to it.
+
+use std::ops::Range;
+
+use api_machinery::{ObjectExt, Status};
+use api_server::Host;
+use serde_json::Value;
+
+use super::targets::{Cause, Goal, Target};
+use crate::api::{Action, Change};
+use crate::journal::{self, CLAIMS, Entry};
+
+const STATEFUL_SETS: (&str, &str) = ("apps", "statefulsets");
+const HELM_CHARTS: (&str, &str) = ("helm.cattle.io", "helmcharts");
+
+/// The user as whom Helm uninstalls the release, if the change deleted a HelmChart.
+pub(super) fn helm_user(change: &Change) -> Option<String> {
+    (change.group_resource() == HELM_CHARTS && change.action == Action::Delete).then(|| {
+        format!(
+            "system:serviceaccount:{}:helm-{}",
+            change.namespace, change.name
+        )
+    })
+}
+
+/// Whether the entry can tell where the uninstallation of a release ends.
+pub(super) fn is_of_helm_chart(entry: &Entry) -> bool {
+    entry.change.group_resource() == HELM_CHARTS
+}
+
+/// Helm's writes from the deletion of a HelmChart until the next HelmChart of that name. `related` is sorted.
+pub(super) fn uninstallation<'a>(deletion: &Entry, related: &'a [Entry]) -> Vec<&'a Entry> {
+    let chart = &deletion.change;
+    let Some(user) = helm_user(chart) else {
+        return Vec::new();
+    };
+    let is_successor = |entry: &Entry| {
+        let change = &entry.change;
+        is_of_helm_chart(entry)
+            && (&change.namespace, &change.name) == (&chart.namespace, &chart.name)
+    };
+    let later = related.iter().filter(|entry| entry.change.id > chart.id);
+    let later = later.take_while(|entry| !is_successor(entry));
+    later.filter(|entry| entry.change.user == user).collect()
+}
+
+pub(super) fn may_be_scale_down(change: &Change) -> bool {
+    change.group_resource() == STATEFUL_SETS && change.action == Action::Update
+}
+
+/// An update of a StatefulSet with `whenScaled: Delete`, which deletes the claims of the pods that it removes.
+pub(super) struct ScaleDown<'a> {
+    update: &'a Entry,
+    /// The names of its claims, without their ordinals.
+    prefixes: Vec<String>,
+    before: Range<i64>,
+    after: Range<i64>,
+}
+
+fn ordinals(set: &Value) -> Range<i64> {
+    let start = set.number(&["spec", "ordinals", "start"]).unwrap_or(0);
+    start..start + set.number(&["spec", "replicas"]).unwrap_or(1)
+}
+
+/// The owner references of a claim, without those to pods. None if it has no such owner.
+pub(super) fn owners_without_pods(claim: &Value) -> Option<Vec<Value>> {
+    let all = claim.owner_references();
+    let others = Vec::from_iter(all.iter().filter(|owner| owner.kind() != "Pod").cloned());
+    (others.len() < all.len()).then_some(others)
+}
+
+impl<'a> ScaleDown<'a> {
+    pub async fn of(host: &dyn Host, update: &'a Entry) -> Result<Option<Self>, Status> {
+        if !may_be_scale_down(&update.change) {
+            return Ok(None);
+        }
+        let states = journal::states(host.store(), update).await?;
+        let policy = ["spec", "persistentVolumeClaimRetentionPolicy", "whenScaled"];
+        let states = states.filter(|states| states.after.text(&policy) == "Delete");
+        Ok(states.map(|states| {
+            let templates = states.after.list(&["spec", "volumeClaimTemplates"]).iter();
+            let prefixes = templates.map(|one| format!("{}-{}-", one.name(), update.change.name));
+            Self {
+                update,
+                prefixes: prefixes.collect(),
+                before: ordinals(&states.before),
+                after: ordinals(&states.after),
+            }
+        }))
+    }
+
+    fn removes(&self, claim: &str) -> bool {
+        let mut suffixes = self
+            .prefixes
+            .iter()
+            .filter_map(|prefix| claim.strip_prefix(prefix));
+        suffixes.any(|suffix| {
+            let is_removed = |at| self.before.contains(&at) && !self.after.contains(&at);
+            suffix.parse().is_ok_and(is_removed)
+        })
+    }
+
+    /// The first deletion of each removed claim after the update. `related` is sorted.
+    pub fn deleted_claims<'r>(&self, related: &'r [Entry]) -> Vec<&'r Entry> {
+        let (update, mut found) = (&self.update.change, Vec::<&Entry>::new());
+        for entry in related {
+            let change = &entry.change;
+            if change.id > update.id
+                && change.cascade
+                && change.group_resource() == CLAIMS
+                && entry.namespace_uid == self.update.namespace_uid
+                && self.removes(&change.name)
+                && found.iter().all(|other| other.change.name != change.name)
+            {
+                found.push(entry);
+            }
+        }
+        found
+    }
+
+    /// The claims that still exist, and will go with their pods.
+    pub fn condemned_claims(&self, host: &dyn Host) -> Vec<Target> {
+        let update = self.update;
+        let namespace = Some(update.change.namespace.as_str());
+        let mut claims = host.reader().list(CLAIMS.0, CLAIMS.1, namespace);
+        claims.retain(|claim| {
+            self.removes(claim.name())
+                && !claim.is_being_deleted()
+                && owners_without_pods(claim).is_some()
+        });
+        let target = |claim: &Value| {
+            let change = Change {
+                group: String::new(),
+                resource: CLAIMS.1.to_owned(),
+                kind: "PersistentVolumeClaim".to_owned(),
+                name: claim.name().to_owned(),
+                uid: claim.uid().to_owned(),
+                ..update.change.clone()
+            };
+            let entry = Entry {
+                change,
+                api_version: "v1".to_owned(),
+                ..update.clone()
+            };
+            Target::new(Goal::Keep, entry, Cause::of(update))
+        };
+        claims.iter().map(|claim| target(claim)).collect()
+    }
+}

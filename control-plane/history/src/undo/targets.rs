@@ -1,0 +1,307 @@
+//! What an undo of several changes does with each object, and in which order. Pure.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use api_machinery::Timestamp;
+
+use super::cascade::Index;
+use super::kinds::{Stage, stage};
+use crate::api::{Action, Change};
+use crate::journal::Entry;
+
+/// Owner references may form a cycle.
+const DEPTH_LIMIT: usize = 16;
+
+/// The net effect that an undo has on one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// It was created.
+    Delete,
+    /// It was only updated.
+    Revert,
+    /// It was deleted, perhaps after updates.
+    Restore,
+    /// It is a claim that a scale-down is about to delete with its pod.
+    Keep,
+}
+
+/// The change whose undo has made an object a target.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cause {
+    pub id: u64,
+    pub time: Timestamp,
+}
+
+impl Cause {
+    pub fn of(entry: &Entry) -> Self {
+        let Change { id, time, .. } = entry.change;
+        Self { id, time }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub goal: Goal,
+    /// The object's creation, newest update or deletion, as the goal says.
+    pub entry: Entry,
+    /// The updates to revert, the newest first.
+    pub updates: Vec<Entry>,
+    pub cause: Cause,
+    /// The object was changed itself, and not deleted along with another.
+    pub is_root: bool,
+    /// The object's newest change after `entry` that this undo leaves alone.
+    pub later: Option<(u64, Action)>,
+}
+
+impl Target {
+    pub fn new(goal: Goal, entry: Entry, cause: Cause) -> Self {
+        Self {
+            goal,
+            entry,
+            updates: Vec::new(),
+            cause,
+            is_root: true,
+            later: None,
+        }
+    }
+
+    fn name(&self) -> [String; 4] {
+        let change = &self.entry.change;
+        [
+            &change.group,
+            &change.resource,
+            &change.namespace,
+            &change.name,
+        ]
+        .map(String::clone)
+    }
+}
+
+/// One target for each object that `changes` and their cascades have left different. Returns also whether the journal lacks a part.
+///
+/// Both `changes` and `related` are sorted.
+pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>, bool) {
+    let (index, mut is_incomplete) = (Index::new(related), false);
+    let mut undone = BTreeMap::<&str, BTreeMap<u64, (&Entry, Cause, bool)>>::new();
+    for (change, cause) in changes {
+        let members = match change.change.action {
+            Action::Create | Action::Update => vec![change],
+            Action::Delete | Action::Finalize => {
+                let cascade = index.cascade(change);
+                is_incomplete |= cascade.is_incomplete;
+                cascade.members
+            }
+        };
+        for (position, entry) in members.into_iter().enumerate() {
+            let own = undone.entry(&entry.change.uid).or_default();
+            if position == 0 || !own.contains_key(&entry.change.id) {
+                own.insert(entry.change.id, (entry, *cause, position == 0));
+            }
+        }
+    }
+    let mut targets = Vec::new();
+    for own in undone.values() {
+        let Some(mut target) = net_effect(&Vec::from_iter(own.values().copied())) else {
+            continue;
+        };
+        let others = index.of_object(&target.entry).iter();
+        let mut others = others.map(|entry| (entry.change.id, entry.change.action));
+        target.later = others.rfind(|(id, action)| {
+            *id > target.entry.change.id && *action != Action::Finalize && !own.contains_key(id)
+        });
+        targets.push(target);
+    }
+    // Of several deleted objects with one name, the oldest had it before the changes.
+    targets.sort_by_key(|target| target.entry.change.id);
+    let mut names = HashSet::new();
+    targets.retain(|target| target.goal != Goal::Restore || names.insert(target.name()));
+    (targets, is_incomplete)
+}
+
+/// `changes` are those of one object, the oldest first. None if it was created and deleted again.
+fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
+    let newest = |actions: &[Action]| {
+        let mut all = changes.iter();
+        all.rfind(|(entry, ..)| actions.contains(&entry.change.action))
+    };
+    let deletion = newest(&[Action::Delete]).or_else(|| newest(&[Action::Finalize]));
+    let (goal, (entry, cause, is_root)) = match (newest(&[Action::Create]), deletion) {
+        (Some(creation), Some(deletion)) if creation.0.change.id < deletion.0.change.id => {
+            return None;
+        }
+        (Some(creation), _) => (Goal::Delete, creation),
+        (None, Some(deletion)) => (Goal::Restore, deletion),
+        (None, None) => (Goal::Revert, changes.last()?),
+    };
+    let updates = changes.iter().rev().map(|(entry, ..)| *entry);
+    let updates = updates.filter(|entry| entry.change.action == Action::Update);
+    Some(Target {
+        updates: updates.cloned().collect(),
+        is_root: *is_root,
+        ..Target::new(goal, Entry::clone(entry), *cause)
+    })
+}
+
+/// The order of an undo's writes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Order {
+    /// A created object has the name of one that is restored.
+    FreeName(Reverse<Stage>),
+    /// The second value is the number of ancestors. Dependents come before their owners, so that no controller replaces one with
+    /// a blank object.
+    Write(Stage, Reverse<usize>),
+    /// The other created objects go last, when nothing uses them any more.
+    Delete(Reverse<Stage>),
+}
+
+/// Groups the targets into stages. Those of one stage can be written at the same time.
+pub(super) fn stages(targets: Vec<Target>) -> Vec<Vec<Target>> {
+    let restored = targets.iter().filter(|target| target.goal == Goal::Restore);
+    let names = HashSet::<_>::from_iter(restored.clone().map(Target::name));
+    let by_uid = restored.map(|target| (target.entry.change.uid.as_str(), &target.entry));
+    let by_uid = HashMap::<_, _>::from_iter(by_uid);
+    let order = |target: &Target| {
+        let stage = stage(&target.entry);
+        let ancestors = std::iter::successors(Some(&target.entry), |entry| {
+            let mut owners = entry.owners.iter();
+            owners.find_map(|uid| by_uid.get(uid.as_str()).copied())
+        });
+        match target.goal {
+            Goal::Delete if names.contains(&target.name()) => Order::FreeName(Reverse(stage)),
+            Goal::Delete => Order::Delete(Reverse(stage)),
+            // Until it is scaled up, the StatefulSet would hand the claim to its pod again.
+            Goal::Keep => Order::Write(Stage::Rest, Reverse(0)),
+            Goal::Revert | Goal::Restore => {
+                Order::Write(stage, Reverse(ancestors.take(DEPTH_LIMIT).count()))
+            }
+        }
+    };
+    let orders = Vec::from_iter(targets.iter().map(order));
+    let mut stages = BTreeMap::<_, Vec<Target>>::new();
+    for (order, target) in orders.into_iter().zip(targets) {
+        stages.entry(order).or_default().push(target);
+    }
+    for targets in stages.values_mut() {
+        targets.sort_by_cached_key(|target| {
+            let change = &target.entry.change;
+            (change.namespace.clone(), change.object())
+        });
+    }
+    stages.into_values().collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Each line is `ACTION RESOURCE/NAME UID`, followed by any of `owner=UID`, `undo=ID`, `user=NAME` and `cascade`. IDs count from 1,
+    /// and the changes are an hour apart.
+    pub fn journal(lines: &[&str]) -> Vec<Entry> {
+        let entry = |(id, line): (u64, &&str)| {
+            let words = Vec::from_iter(line.split(' '));
+            let value = |key: &str| words.iter().find_map(|word| word.strip_prefix(key));
+            let (resource, name) = words[1].split_once('/').unwrap();
+            let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
+            let change = Change {
+                id,
+                time: Timestamp::from_second(3600 * id as i64).unwrap(),
+                action: serde_json::from_value(words[0].into()).unwrap(),
+                group: group.into(),
+                resource: resource.into(),
+                name: name.into(),
+                uid: words[2].into(),
+                user: value("user=").unwrap_or_default().into(),
+                cascade: words.contains(&"cascade"),
+                undo_of: value("undo=").map(|id| id.parse().unwrap()),
+                ..Change::default()
+            };
+            Entry {
+                change,
+                namespace_uid: "n".into(),
+                owners: Vec::from_iter(value("owner=").map(str::to_owned)),
+                ..Entry::default()
+            }
+        };
+        (1..).zip(lines).map(entry).collect()
+    }
+
+    /// Undoes the changes with these IDs. Each target is shown as its goal, its UID and the IDs of its updates.
+    fn check(lines: &[&str], ids: &[u64], expect: &str) {
+        let all = journal(lines);
+        let chosen = all.iter().filter(|entry| ids.contains(&entry.change.id));
+        let chosen = Vec::from_iter(chosen.map(|entry| (entry.clone(), Cause::of(entry))));
+        let shown = stages(of(&chosen, &all).0)
+            .concat()
+            .into_iter()
+            .map(|target| {
+                let updates = target
+                    .updates
+                    .iter()
+                    .map(|entry| format!(" {}", entry.change.id));
+                let later = target.later.map(|(id, _)| format!(" later {id}"));
+                let details = String::from_iter(updates.chain(later));
+                format!("{:?} {}{details}", target.goal, target.entry.change.uid)
+            });
+        assert_eq!(Vec::from_iter(shown).join(", "), expect, "{lines:?}");
+    }
+
+    #[test]
+    fn each_object_gets_the_net_effect_of_its_changes() {
+        let life = [
+            "create secrets/s a",
+            "update secrets/s a",
+            "update secrets/s a",
+            "delete secrets/s a",
+        ];
+        check(&life, &[2, 3, 4], "Restore a 3 2");
+        check(&life, &[1, 2, 3, 4], "");
+        check(&life[..3], &[2, 3], "Revert a 3 2");
+        check(&life[..3], &[1, 2, 3], "Delete a 3 2");
+        check(&life[..3], &[1, 3], "Delete a 3 later 2");
+    }
+
+    #[test]
+    fn a_name_returns_to_the_object_that_had_it_first() {
+        let replaced = [
+            "delete secrets/s a",
+            "create secrets/s b",
+            "create secrets/t c",
+        ];
+        check(&replaced, &[1, 2, 3], "Delete b, Restore a, Delete c");
+        check(
+            &["delete secrets/s a", "delete secrets/s b"],
+            &[1, 2],
+            "Restore a",
+        );
+    }
+
+    #[test]
+    fn claims_and_dependents_come_back_before_their_workloads() {
+        let uninstalled = [
+            "delete statefulsets.apps/db set",
+            "delete controllerrevisions.apps/db-1 revision owner=set cascade",
+            "delete persistentvolumeclaims/data claim",
+            "finalize persistentvolumeclaims/data claim",
+            "delete secrets/other other owner=set",
+        ];
+        check(
+            &uninstalled,
+            &[1, 3],
+            "Restore claim, Restore revision, Restore set",
+        );
+    }
+
+    #[test]
+    fn a_claim_whose_deletion_is_older_than_the_journal_comes_back() {
+        let removal = "finalize persistentvolumeclaims/data claim";
+        check(&[removal], &[1], "Restore claim");
+        let namespace = [
+            "delete namespaces/shop n",
+            removal,
+            "finalize namespaces/shop n",
+        ];
+        check(&namespace, &[1], "Restore n, Restore claim");
+        check(&namespace, &[3], "Restore n, Restore claim");
+    }
+}

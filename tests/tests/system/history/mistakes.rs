@@ -1,0 +1,264 @@
+//! A mistake of many changes is undone as one, and a name that can mean two changes is never guessed at.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use tests::{Cluster, Kubectl, contains};
+
+use super::{changes, fails, get, until, xebec};
+
+const OPERATOR: &str = "--as=operator --as-group=system:masters";
+
+/// The UID, the data and the owner's name of each ConfigMap in the namespace `shop`, by its name.
+fn config_maps(kubectl: &Kubectl) -> Result<BTreeMap<String, [Value; 3]>> {
+    let list = get(kubectl, "-n shop configmaps -l drawn")?;
+    let all = list["items"].as_array().context("no items")?.iter();
+    let all = all.map(|object| {
+        let metadata = &object["metadata"];
+        let fields = [
+            &metadata["uid"],
+            &object["data"],
+            &metadata["ownerReferences"][0]["name"],
+        ];
+        (metadata["name"].to_string(), fields.map(Value::clone))
+    });
+    Ok(all.collect())
+}
+
+fn create(kubectl: &Kubectl, name: &str, owner: Option<&str>) -> Result<()> {
+    let mut metadata = json!({"name": name, "labels": {"drawn": "yes"}});
+    if let Some(owner) = owner {
+        let uid = &get(kubectl, &format!("-n shop configmap/{owner}"))?["metadata"]["uid"];
+        metadata["ownerReferences"] =
+            json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid}]);
+    }
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"own": "0"}});
+    kubectl
+        .run_with("-n shop create --validate=false -f -", &object.to_string())
+        .map(drop)
+}
+
+/// Creates, changes or deletes one ConfigMap. Each has a dependent that the garbage collector deletes with it.
+fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
+    let name = ["a", "b", "c"][random.random_range(0..3)];
+    let dependent = format!("{name}-dependent");
+    let exists = |name: &str| {
+        kubectl
+            .run(&format!("-n shop get configmap {name}"))
+            .is_ok()
+    };
+    if !exists(name) {
+        create(kubectl, name, None)?;
+        return create(kubectl, &dependent, Some(name));
+    }
+    if random.random_bool(0.4) {
+        kubectl.run(&format!("-n shop delete configmap {name}"))?;
+        return until("the dependent is collected", || {
+            ensure!(!exists(&dependent));
+            Ok(())
+        });
+    }
+    let name = if random.random() { name } else { &dependent };
+    let patch = json!({"data": {"own": random.random_range(0..3).to_string()}});
+    kubectl
+        .run(&format!("-n shop patch configmap {name} -p {patch}"))
+        .map(drop)
+}
+
+/// `HISTORY_SEED` chooses another run.
+#[test]
+fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
+    let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
+    let mut random = StdRng::seed_from_u64(seed);
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    kubectl.run("create namespace shop")?;
+    kubectl.run("-n shop create configmap shared --from-literal=own=0")?;
+    let mistaken = OPERATOR.replace("operator", "intern");
+    for round in 0..4 {
+        (0..3).try_for_each(|_| draw_change(kubectl, &mut random))?;
+        let (before, since) = (config_maps(kubectl)?, Timestamp::now());
+        (0..7).try_for_each(|_| draw_change(kubectl, &mut random))?;
+        let undo = format!("undo --since={since} -n shop --yes");
+        let said = xebec(kubectl, &undo).with_context(|| format!("round {round}"))?;
+        let after = config_maps(kubectl)?;
+        ensure!(
+            after == before,
+            "round {round}: {said}\nfound {after:?}\nexpected {before:?}"
+        );
+        contains(&xebec(kubectl, &undo)?, "nothing to undo")?;
+    }
+
+    let since = Timestamp::now();
+    for (user, data) in [
+        (&*mistaken, r#"{"own":"1"}"#),
+        (OPERATOR, r#"{"other":"kept"}"#),
+        (&mistaken, r#"{"own":"2"}"#),
+    ] {
+        kubectl.run(&format!(
+            r#"{user} -n shop patch configmap shared -p {{"data":{data}}}"#
+        ))?;
+    }
+    let undo = format!("undo --since={since} --user=intern --yes");
+    contains(&xebec(kubectl, &undo)?, "2 changes are undone.")?;
+    // What follows an undo may be a repair, which the same command must not revert.
+    kubectl.run(&format!(
+        "{mistaken} -n shop label configmap shared repaired=yes"
+    ))?;
+    contains(&xebec(kubectl, &undo)?, "are left alone")?;
+    let shared = get(kubectl, "-n shop configmap/shared")?;
+    ensure!(
+        shared["data"] == json!({"own": "0", "other": "kept"})
+            && shared["metadata"]["labels"]["repaired"] == "yes",
+        "{shared}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_name_that_can_mean_two_changes_is_not_guessed_at() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let enforce = |level: &str| {
+        kubectl.run(&format!(
+            "label namespace shop pod-security.kubernetes.io/enforce={level} --overwrite"
+        ))
+    };
+    kubectl.run("create namespace shop")?;
+    until("the pod is created", || {
+        kubectl.run("-n shop run tools --image=none --privileged")
+    })?;
+    enforce("baseline")?;
+    kubectl.run("delete namespace shop")?;
+
+    // The same command continues after the obstacle was removed, and afterwards means that repair.
+    fails(
+        kubectl,
+        "undo namespace/shop --yes",
+        "`xebec undo --change ",
+    )?;
+    enforce("privileged")?;
+    contains(
+        &xebec(kubectl, "undo namespace/shop --yes")?,
+        "continues an earlier undo",
+    )?;
+    kubectl.run("-n shop get pod tools")?;
+    contains(&xebec(kubectl, "undo namespace/shop --dry-run")?, "revert")?;
+
+    kubectl.run("delete namespace shop")?;
+    kubectl.run("create namespace shop")?;
+    enforce("restricted")?;
+    let known = changes(kubectl, "namespace/shop")?;
+    let deletion = known.iter().find(|change| change["action"] == "delete");
+    for change in [deletion.context("no deletion")?, &known[0]] {
+        let command = format!("xebec undo --change {}", change["id"]);
+        fails(kubectl, "undo namespace/shop --yes", &command)?;
+    }
+    ensure!(
+        changes(kubectl, "namespace/shop")? == known,
+        "something was written"
+    );
+    Ok(())
+}
+
+#[test]
+fn types_are_those_of_kubectl_and_several_objects_make_one_plan() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    kubectl.run("create deployment web --image=none")?;
+    kubectl.run("create ingress web --rule=a/b=c:80")?;
+    for (types, count) in [
+        ("deployments.v1.apps/web", 1),
+        ("Deployment.apps web", 1),
+        ("ingress.networking/web", 1),
+        ("deploy,ing", 2),
+        ("deploy/web ing/web", 2),
+        ("all", 1),
+        ("pods.v1.", 0),
+    ] {
+        ensure!(changes(kubectl, types)?.len() == count, "{types}");
+    }
+    for (command, message) in [
+        ("history deplyoment/web", r#"resource type "deplyoment""#),
+        ("history deploy.batch", "resource type"),
+        ("history secert/db --purge --yes", "resource type"),
+        ("history 4711", "--change 4711"),
+    ] {
+        fails(kubectl, command, message)?;
+    }
+    kubectl.run("delete deploy,ing web")?;
+    fails(
+        kubectl,
+        "undo deploy/web svc/web --yes",
+        "no update or deletion of svc/web",
+    )?;
+    contains(
+        &xebec(kubectl, "undo deploy,ing web --yes")?,
+        "2 changes are undone.",
+    )?;
+    kubectl.run("get deploy,ing web").map(drop)
+}
+
+#[test]
+fn the_undo_of_a_scale_down_brings_back_its_claims() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let labels = json!({"app": "db"});
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": {
+        "replicas": 3, "podManagementPolicy": "Parallel", "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},
+        "selector": {"matchLabels": labels}, "volumeClaimTemplates": [claim],
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "db", "image": "none"}]}}}});
+    kubectl.run_with("create -f -", &set.to_string())?;
+    let uids = || {
+        kubectl.run("get pvc data-db-0 data-db-1 data-db-2 -o jsonpath={..metadata.uid}{..deletionTimestamp}")
+    };
+    let before = until("the claims exist", uids)?;
+    // One pod is slow to stop, so its claim still exists at the undo.
+    let finalize = |list: &str| {
+        kubectl.run(&format!(
+            r#"patch pod db-1 --type=merge -p {{"metadata":{{"finalizers":{list}}}}}"#
+        ))
+    };
+    until("the pod exists", || finalize(r#"["example.com/slow"]"#))?;
+    kubectl.run("scale statefulset db --replicas=1")?;
+    until("a claim is deleted", || {
+        kubectl.fail("get pvc data-db-2", "")
+    })?;
+    let plan = xebec(kubectl, "undo statefulset/db --yes")?;
+    contains(&plan, "no longer deleted with its pod")?;
+    finalize("[]")?;
+    until("the pods are back", || {
+        let pods = kubectl.run("get pod db-1 db-2 -o jsonpath={..deletionTimestamp}")?;
+        ensure!(pods.is_empty());
+        Ok(())
+    })?;
+    ensure!(uids()? == before, "{plan}");
+    Ok(())
+}
+
+#[test]
+fn a_claim_that_was_terminating_before_the_journal_began_comes_back() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let uid = kubectl.run_with(
+        "create -f - -o jsonpath={.metadata.uid}",
+        &claim.to_string(),
+    )?;
+    kubectl.run("delete pvc data --wait=false")?;
+    xebec(kubectl, "history pvc/data --purge --yes")?;
+    kubectl.run(r#"patch pvc data --type=merge -p {"metadata":{"finalizers":[]}}"#)?;
+    xebec(kubectl, "undo pvc/data --yes")?;
+    let metadata = &get(kubectl, "pvc/data")?["metadata"];
+    ensure!(
+        metadata["uid"] == uid && metadata["deletionTimestamp"].is_null(),
+        "{metadata}"
+    );
+    Ok(())
+}
