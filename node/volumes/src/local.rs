@@ -267,13 +267,12 @@ impl Node {
         let description = self.plan(request)?;
         // What a quota promises counts once the volume is there.
         let alone = description.project.map(|_| self.space.lock());
-        let made = self.folders.create(handle, &description, |folder| {
-            let bytes = description.bytes;
-            match description.project {
-                Some(project) => self.make_directory(&folder.join(DATA), project, bytes),
-                None => self.make_image(&folder.join(IMAGE), kind_of(&description)?, bytes),
-            }
-        });
+        let made = self
+            .folders
+            .create(handle, &description, |folder| match description.project {
+                Some(project) => self.make_directory(&folder.join(DATA), project, &description),
+                None => self.make_image(&folder.join(IMAGE), &description),
+            });
         drop(alone);
         self.changed.notify_one();
         made?;
@@ -308,17 +307,26 @@ impl Node {
         })
     }
 
-    fn make_image(&self, image: &Path, kind: Option<&Kind>, bytes: u64) -> Result<()> {
+    fn make_image(&self, image: &Path, description: &Description) -> Result<()> {
+        let take = || self.take(image, description.bytes, &description.claim);
         image::create(image)?;
-        self.take(image, bytes)?;
-        let Some(kind) = kind else { return Ok(()) };
+        take()?;
+        let Some(kind) = kind_of(description)? else {
+            return Ok(());
+        };
         kind.make(image)?;
         // Some tools give back what they need not write.
-        self.take(image, bytes)
+        take()
     }
 
-    fn make_directory(&self, directory: &Path, project: u32, bytes: u64) -> Result<()> {
-        self.admit(bytes)?;
+    fn make_directory(
+        &self,
+        directory: &Path,
+        project: u32,
+        description: &Description,
+    ) -> Result<()> {
+        let bytes = description.bytes;
+        self.admit(bytes, &description.claim)?;
         let made = std::fs::create_dir(directory);
         made.map_err(|error| Status::internal(format!("{}: {error}", directory.display())))?;
         let quotas = self.quotas()?;
@@ -342,10 +350,10 @@ impl Node {
             match description.project {
                 Some(project) => {
                     let _guard = self.space.lock();
-                    self.admit(bytes - description.bytes)?;
+                    self.admit(bytes - description.bytes, "")?;
                     self.quotas()?.limit(project, bytes)?;
                 }
-                None => self.take(&image, bytes)?,
+                None => self.take(&image, bytes, "")?,
             }
             description.bytes = bytes;
             self.folders.describe(handle, &description)?;
@@ -427,21 +435,37 @@ impl Node {
     }
 
     /// Lets the file have all its blocks, if the node can spare them. What it has already stays.
-    fn take(&self, image: &Path, bytes: u64) -> Result<()> {
+    fn take(&self, image: &Path, bytes: u64, new_claim: &str) -> Result<()> {
         let _guard = self.space.lock();
-        image::reserve(image, bytes, |more| self.admit(more))
+        image::reserve(image, bytes, |more| self.admit(more, new_claim))
     }
 
-    /// Rejects `bytes` that the node cannot spare; otherwise deletes the kept volumes that are in their way.
-    fn admit(&self, bytes: u64) -> Result<()> {
+    /// Reserves the blocks that an image gave back while it was kept. It removes no kept volume for them, because that one may be
+    /// about to be restored too. A volume that lacks blocks still has its data, so a failure stops nothing.
+    fn take_again(&self, handle: &str, description: &Description) {
+        let _guard = self.space.lock();
+        let admit = |more| self.keep.admit_restored(self.unpromised()?, more);
+        let image = self.folders.path(handle).map(|folder| folder.join(IMAGE));
+        if let Err(error) = image.and_then(|image| image::reserve(&image, description.bytes, admit))
+        {
+            tracing::warn!(
+                volume = handle,
+                error = error.message(),
+                "failed to reserve all blocks of a local volume"
+            );
+        }
+    }
+
+    /// Rejects `bytes` that the node cannot spare; otherwise deletes the kept volumes that are in their way. `new_claim` is empty if
+    /// an existing volume grows.
+    fn admit(&self, bytes: u64, new_claim: &str) -> Result<()> {
         if bytes == 0 {
             return Ok(());
         }
         self.keep.admit(self.disk()?, bytes)?;
         let disk = self.unpromised()?;
         let needed = (bytes + self.keep.for_new(disk.all)).saturating_sub(disk.free);
-        let root = self.folders.root();
-        self.kept.free(root, needed, |kept| kept.bytes).map(drop)
+        self.kept.make_room(self.folders.root(), needed, new_claim)
     }
 
     /// The bytes that these volumes take from pods' ephemeral storage.

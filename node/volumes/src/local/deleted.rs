@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::folder::{Deletion, Description};
 use super::kept::KeptVolume;
 use super::retention::{self, Expiry};
-use super::{LocalVolumes, Node, ProvisionedVolume};
+use super::{IMAGE, LocalVolumes, Node, ProvisionedVolume, image};
 use crate::driver::Result;
 use crate::exec::blocking;
 
@@ -67,6 +67,9 @@ impl LocalVolumes {
             for node in nodes {
                 for (handle, description) in node.folders.all() {
                     if description.deletion.as_ref().is_some_and(is_it) {
+                        if description.project.is_none() {
+                            node.take_again(&handle, &description);
+                        }
                         let made = node.made(&handle, description, true)?;
                         return Ok((handle, made));
                     }
@@ -183,6 +186,11 @@ impl Node {
             }),
             ..self.folders.existing(handle)?
         };
+        if description.project.is_none()
+            && let Err(error) = image::release_unwritten(&self.folders.path(handle)?.join(IMAGE))
+        {
+            tracing::warn!(volume = handle, %error, "failed to free the unused blocks of a deleted local volume");
+        }
         self.folders.describe(handle, &description)?;
         self.kept.add(&self.folders, handle)
     }

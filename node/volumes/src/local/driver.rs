@@ -117,13 +117,7 @@ impl Node {
             return mounts::bind(&data, staging, false).map_err(Status::from);
         }
         let image = folder.join(IMAGE);
-        if let Err(error) = self.take(&image, description.bytes) {
-            tracing::warn!(
-                volume = handle,
-                error = error.message(),
-                "failed to reserve all blocks of a local volume"
-            );
-        }
+        self.take_again(handle, &description);
         match flags {
             Some(flags) => mount(&image, &description, flags, staging),
             None => loop_device::attach(&image).map(drop),

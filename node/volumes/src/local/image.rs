@@ -1,11 +1,14 @@
-//! The file behind a volume: made once, with all its blocks reserved. It must not know what is in it.
+//! The file behind a volume: made once, with all its blocks reserved until the volume is deleted. It must not know what is in it.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, IFlags, fallocate, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{
+    FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek,
+};
+use rustix::io::Errno;
 use tonic::Status;
 
 use super::folder;
@@ -47,4 +50,25 @@ pub(super) fn reserve(
         failed(error.into())
     })?;
     file.sync_all().map_err(failed)
+}
+
+/// Gives back the reserved blocks that were never written. The file keeps its size and its content. No loop device may have it.
+pub(super) fn release_unwritten(image: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(image)?;
+    file.sync_all()?;
+    let size = file.metadata()?.len();
+    let mut position = 0;
+    while position < size {
+        // File systems report reserved blocks as holes until they are written.
+        let start = seek(&file, SeekFrom::Hole(position))?;
+        position = match seek(&file, SeekFrom::Data(start)) {
+            Err(Errno::NXIO) => size,
+            end => end?,
+        };
+        if start < position {
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(&file, punch, start, position - start)?;
+        }
+    }
+    file.sync_all()
 }

@@ -138,6 +138,31 @@ impl Kept {
         Ok(!removed?.is_empty())
     }
 
+    /// Frees `needed` bytes on the file system of `path` for a volume of `claim`. Deletes nothing if that claim has to wait.
+    pub(super) fn make_room(&self, path: &Path, needed: u64, claim: &str) -> Result<()> {
+        if needed == 0 {
+            return Ok(());
+        }
+        let (device, mut waits_until) = (device_of(path), None);
+        self.remove("its space is needed", |mut all| {
+            all.retain(|volume| volume.device == device);
+            let (spared, others) = retention::spared_by(claim, all);
+            if others.iter().map(|volume| volume.bytes).sum::<u64>() < needed {
+                waits_until = spared.iter().map(|volume| volume.deletion.until).max();
+            }
+            match waits_until {
+                Some(_) => Vec::new(),
+                None => retention::to_free(others, needed, |volume| volume.bytes),
+            }
+        })?;
+        waits_until.map_or(Ok(()), |until| {
+            Err(Status::unavailable(format!(
+                "the space is taken by the data of the deleted claim {claim} or of others in its namespace, which is kept until {until}; \
+                 get it back with `xebec undo`, or purge the kept data as \"Deleted volumes\" in the manual says"
+            )))
+        })
+    }
+
     fn remove_one(&self, volume: &KeptVolume, reason: &str) -> Result<()> {
         let folders = &self.roots[volume.root];
         folders.remove(&volume.handle)?;

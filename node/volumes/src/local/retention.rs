@@ -28,7 +28,21 @@ pub(super) fn over_limit(all: Vec<KeptVolume>) -> Vec<KeptVolume> {
 }
 
 fn namespace(volume: &KeptVolume) -> &str {
-    volume.claim.split('/').next().unwrap_or_default()
+    namespace_of(&volume.claim)
+}
+
+fn namespace_of(claim: &str) -> &str {
+    claim.split('/').next().unwrap_or_default()
+}
+
+/// Splits `all` into the volumes that a new volume for `claim` must spare, and the others.
+///
+/// A controller replaces a deleted claim at once, and the empty successor must not remove what an undo needs. That includes the
+/// namespace's other volumes, or two successors would each remove the other's predecessor.
+pub(super) fn spared_by(claim: &str, all: Vec<KeptVolume>) -> (Vec<KeptVolume>, Vec<KeptVolume>) {
+    let is_successor = !claim.is_empty() && all.iter().any(|volume| volume.claim == claim);
+    all.into_iter()
+        .partition(|volume| is_successor && namespace(volume) == namespace_of(claim))
 }
 
 /// The oldest volumes whose `size` adds up to `needed`, without those that a later and larger one makes unnecessary.
@@ -111,6 +125,14 @@ mod tests {
         check(4, &[3, 2]);
         check(6, &[50]);
         check(99, &[4, 50, 3, 2]);
+    }
+
+    #[test]
+    fn a_successor_spares_the_volumes_of_its_namespace() {
+        let all = ["shop/db", "shop/logs", "ci/db"].map(|claim| volume(claim, 1));
+        for (claim, spared) in [("shop/db", 2), ("ci/db", 1), ("shop/new", 0), ("", 0)] {
+            assert_eq!(spared_by(claim, all.to_vec()).0.len(), spared, "{claim}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Deleted volumes come back for their claim alone, and give way when their space is needed.
 
+use std::os::unix::fs::{FileExt, MetadataExt};
+
 use jiff::Timestamp;
 use node_core::thresholds::Resource;
 
@@ -28,6 +30,60 @@ fn raw(handle: &str, mib: u64) -> VolumeRequest {
         block: true,
         ..request(handle, mib)
     }
+}
+
+/// A file system of 64 MiB.
+fn small_disk(fixture: &Fixture) -> PathBuf {
+    let disk = fixture.location("disk");
+    let path = disk.to_str().unwrap();
+    crate::exec::run("mount", &["-t", "tmpfs", "-o", "size=64M", "disk", path]).unwrap();
+    disk
+}
+
+fn image_of(volumes: &LocalVolumes, handle: &str) -> PathBuf {
+    volumes.current.folders.path(handle).unwrap().join(IMAGE)
+}
+
+/// Makes a raw volume, writes so many MiB into its middle, and deletes it. Returns its content.
+async fn keep_written(volumes: &LocalVolumes, handle: &str, mib: u64, written: u64) -> Vec<u8> {
+    volumes.create(raw(handle, mib)).await.unwrap();
+    let image = image_of(volumes, handle);
+    let file = File::options().write(true).open(&image).unwrap();
+    let offset = ((mib - written) * MIB / 2) as usize;
+    let mut content = vec![0; (mib * MIB) as usize];
+    let data = &mut content[offset..][..(written * MIB) as usize];
+    data.fill(7);
+    file.write_all_at(data, offset as u64).unwrap();
+    drop(file);
+    keep(volumes, handle).await.unwrap();
+    content
+}
+
+#[tokio::test]
+async fn an_empty_successor_does_not_displace_the_kept_data() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let volumes = open(&small_disk(&fixture));
+    let successor = |mib| VolumeRequest {
+        claim: "shop/db".into(),
+        ..raw("successor", mib)
+    };
+    let content = keep_written(&volumes, "db", 40, 10).await;
+    assert_eq!(volumes.current.kept.all()[0].bytes, 10 * MIB);
+    let waits = volumes.create(successor(55)).await.unwrap_err();
+    assert_eq!(waits.code(), Code::Unavailable, "{waits}");
+    volumes.create(successor(40)).await.unwrap();
+    assert_eq!(kept(&volumes), ["db"]);
+
+    // The data comes back even while its reservation cannot, and the reservation follows when there is space.
+    let reserved = || image_of(&volumes, "db").metadata().unwrap().blocks() * 512;
+    volumes.restore("db").await.unwrap();
+    assert_eq!(reserved(), 10 * MIB);
+    volumes.delete("successor").await.unwrap();
+    volumes.restore("db").await.unwrap();
+    assert_eq!(reserved(), 40 * MIB);
+    assert!(std::fs::read(image_of(&volumes, "db")).unwrap() == content);
 }
 
 #[tokio::test]
@@ -76,20 +132,10 @@ async fn kept_volumes_give_way() {
     let Some(fixture) = Fixture::new() else {
         return;
     };
-    let disk = fixture.location("disk");
-    let mount = [
-        "-t",
-        "tmpfs",
-        "-o",
-        "size=64M",
-        "disk",
-        disk.to_str().unwrap(),
-    ];
-    crate::exec::run("mount", &mount).unwrap();
+    let disk = small_disk(&fixture);
     let volumes = open(&disk);
     for handle in ["a", "b", "c", "d", "e"] {
-        volumes.create(raw(handle, 10)).await.unwrap();
-        keep(&volumes, handle).await.unwrap();
+        keep_written(&volumes, handle, 10, 10).await;
     }
     // New volumes go to another directory of the same disk.
     let reserve = &volumes.current.keep;
