@@ -1,11 +1,12 @@
 //! k3s' `HelmChart` and `HelmChartConfig`: the leader installs their releases by running the program `helm` (docs/adr/0117).
 //!
-//! `inputs` makes Helm's arguments and files from the objects, `program` runs Helm, `release` reads what Helm has stored, and
-//! `chart` decides what one HelmChart needs.
+//! `inputs` makes Helm's arguments and files from the objects, `program` runs Helm, `release` reads what Helm has stored,
+//! `guard` protects those records, and `chart` decides what one HelmChart needs.
 
 mod chart;
 mod crds;
 mod error;
+mod guard;
 mod inputs;
 mod program;
 mod release;

@@ -265,8 +265,9 @@ impl Api {
     /// The path at which the object is applied.
     pub async fn locate(&mut self, object: &mut Object) -> Result<String, ObjectError> {
         let resource = self.resource(&object.api_version, &object.id.kind).await?;
-        let resource = resource.ok_or_else(|| match object.id.group.as_str() {
-            crate::helm::GROUP => ObjectError::HelmChart,
+        let id = &object.id;
+        let resource = resource.ok_or_else(|| match (id.group.as_str(), id.kind.as_str()) {
+            (crate::helm::GROUP, "HelmChart" | "HelmChartConfig") => ObjectError::HelmChart,
             _ => ObjectError::UnknownKind(object.api_version.clone()),
         })?;
         Ok(resource.path(&mut object.id))

@@ -1,10 +1,10 @@
-//! What one HelmChart needs: nothing, an adoption, an upgrade or an uninstallation.
+//! What one HelmChart needs: nothing, an adoption, an installation, an upgrade or an uninstallation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api_client::{Client, EventRecorder, EventType, User, Verb};
-use api_machinery::{ObjectExt, Status};
+use api_machinery::{ObjectExt, Status, Timestamp};
 use health::Check;
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::error::ChartError;
+use super::guard::{self, Guard};
 use super::inputs::{self, Inputs, Source};
-use super::program::Helm;
+use super::program::{Helm, Operation};
 use super::release::{RESOURCE_POLICY, Release, Revision};
 use super::{GROUP, HelmConfig, Key, RESYNC, write};
 use crate::objects::Api;
@@ -39,7 +40,7 @@ const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 
 /// What has been done for a HelmChart. It is not stored with the release, whose namespace may be a tenant's.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
     /// The API path of the release's revisions.
@@ -48,6 +49,8 @@ struct Record {
     created: bool,
     /// The digest of the inputs that are in effect. It is empty from the start of an upgrade until its success.
     digest: String,
+    /// The release's records were checked, and only administrators could write them since.
+    verified: bool,
 }
 
 impl Record {
@@ -136,7 +139,7 @@ impl<'a> Charts<'a> {
         if let Some((_, retry_at)) = last.filter(|(_, retry_at)| *retry_at > Instant::now()) {
             return Some(retry_at - Instant::now());
         }
-        let error = match self.reconcile(&mut chart, &config).await {
+        let error = match self.reconcile(key, &mut chart, &config).await {
             Err(ChartError::Api(status)) if status.is_conflict() => return Some(super::DEBOUNCE),
             outcome => outcome.err(),
         };
@@ -173,7 +176,12 @@ impl<'a> Charts<'a> {
         delay
     }
 
-    async fn reconcile(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
+    async fn reconcile(
+        &self,
+        key: &Key,
+        chart: &mut Value,
+        config: &Value,
+    ) -> Result<(), ChartError> {
         if is_managed(chart) {
             match (chart.is_being_deleted(), self.is_permitted(chart).await?) {
                 (false, true) => return self.install(chart, config).await,
@@ -182,6 +190,7 @@ impl<'a> Charts<'a> {
                 (true, false) => {}
             }
         }
+        guard::remove(&self.api, key).await?;
         if chart.finalizers().any(|name| name == FINALIZER) {
             let metadata = json!({"resourceVersion": chart.resource_version(), "finalizers": other_finalizers(chart)});
             self.patch(chart, "", json!({"metadata": metadata})).await?;
@@ -203,9 +212,15 @@ impl<'a> Charts<'a> {
             .flag(&["status", "allowed"]))
     }
 
+    fn guard<'g>(&'g self, chart: &Value, release: &'g Release) -> Guard<'g> {
+        Guard::new(&self.client, &self.api, chart, release)
+    }
+
     async fn install(&self, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
         let (release, source) = (Release::of(chart), Source::of(&chart["spec"])?);
         let mut inputs = Inputs::gather(&self.api, chart, config).await?;
+        let guard = self.guard(chart, &release);
+        let was_guarded = guard.ensure().await?;
         let current = release.current(&self.api).await?;
         let status = current.as_ref().map(Revision::status);
         let known = Record::of(chart, &release);
@@ -216,7 +231,18 @@ impl<'a> Charts<'a> {
                 || is_from_k3s
                 || known.as_ref().is_some_and(|known| known.created),
             digest: inputs.digest(),
+            verified: was_guarded && known.as_ref().is_some_and(|known| known.verified),
         };
+        if let Some(known) = known.clone().filter(|known| known.verified && !was_guarded) {
+            self.save(
+                chart,
+                &Record {
+                    verified: false,
+                    ..known
+                },
+            )
+            .await?;
+        }
         let applied = known.map(|known| known.digest);
         if is_from_k3s && status == Some("deployed") {
             self.record(
@@ -226,63 +252,81 @@ impl<'a> Charts<'a> {
                 "adopted the release that k3s installed, without an upgrade".into(),
             );
         } else if current.is_none() || applied.as_ref() != Some(&record.digest) {
-            let helm = Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?;
+            let timeout = inputs::timeout(chart)?;
+            let helm = Helm::new(self.helm, &release, user(chart), timeout)?;
             if status == Some("failed") && setting(chart, config, "failurePolicy") == "abort" {
                 return Err(ChartError::Aborted);
             }
-            if let Some(current) = &current {
-                self.prepare_upgrade(&release, current, applied.as_deref() == Some(""))
-                    .await?;
+            if !record.verified {
+                guard.verify_records().await?;
+                record.verified = true;
             }
+            let has_begun = applied.as_deref() == Some("");
+            let operation = self
+                .prepare(&release, current.as_ref(), has_begun, timeout)
+                .await?;
+            let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
             inputs
                 .upgrade_flags
-                .extend(apply_flags(chart, config, current.as_ref())?);
+                .extend(apply_flags(chart, config, upgraded)?);
             let digest = std::mem::take(&mut record.digest);
             self.save(chart, &record).await?;
-            if applied.as_deref() != Some("") {
+            if !has_begun {
                 self.set_status(chart, "Progressing", "").await?;
             }
-            helm.upgrade(source, &inputs).await?;
+            helm.deploy(operation, source, &inputs).await?;
             record.digest = digest;
-            self.record(
-                chart,
-                EventType::Normal,
-                "Deployed",
-                format!(
-                    "deployed the release in the namespace {}",
-                    release.namespace
-                ),
-            );
-            for field in JOB_FIELDS
-                .into_iter()
-                .filter(|field| !chart["spec"][field].is_null())
-            {
-                self.record(
-                    chart,
-                    EventType::Warning,
-                    "FieldIgnored",
-                    format!("spec.{field} has no effect: helm does not run in a Job"),
-                );
-            }
+            self.record_deployment(chart, &release);
         }
         self.save(chart, &record).await?;
         self.set_status(chart, "Deployed", "").await?;
         Ok(())
     }
 
-    /// Ends an operation of ours that was interrupted, and keeps the upgrade from deleting data that the chart no longer renders.
-    async fn prepare_upgrade(
+    fn record_deployment(&self, chart: &Value, release: &Release) {
+        let message = format!(
+            "deployed the release in the namespace {}",
+            release.namespace
+        );
+        self.record(chart, EventType::Normal, "Deployed", message);
+        for field in JOB_FIELDS {
+            if !chart["spec"][field].is_null() {
+                let message = format!("spec.{field} has no effect: helm does not run in a Job");
+                self.record(chart, EventType::Warning, "FieldIgnored", message);
+            }
+        }
+    }
+
+    /// Ends an operation that was interrupted, chooses the next one, and keeps an upgrade from deleting data that the chart no longer
+    /// renders. `has_begun` says that the last operation was this controller's.
+    async fn prepare(
         &self,
         release: &Release,
-        current: &Revision,
+        current: Option<&Revision>,
         has_begun: bool,
-    ) -> Result<(), ChartError> {
+        timeout: Duration,
+    ) -> Result<Operation, ChartError> {
+        let was_deployed = release.was_deployed(&self.api).await?;
+        let Some(current) = current else {
+            return Ok(if was_deployed {
+                Operation::Upgrade
+            } else {
+                Operation::Install
+            });
+        };
+        // Helm waits for hooks before and after its writes.
+        let is_overdue = current.age(Timestamp::now()) > 2 * timeout;
         match current.status() {
             "deployed" | "failed" => {}
             "pending-install" | "pending-upgrade" if has_begun => {
                 current.mark_failed(&self.client).await?
             }
+            _ if is_overdue => current.mark_failed(&self.client).await?,
             status => return Err(ChartError::Busy(status.to_owned())),
+        }
+        if !was_deployed {
+            release.prune_failed(&self.api, current).await?;
+            return Ok(Operation::Install);
         }
         let deployed = release.deployed(&self.api).await?;
         for object in deployed
@@ -294,16 +338,21 @@ impl<'a> Charts<'a> {
             let keep = json!({"metadata": {"annotations": {RESOURCE_POLICY: "keep"}}});
             write(&self.client, Verb::Patch, object.path, keep).await?;
         }
-        Ok(())
+        Ok(Operation::Upgrade)
     }
 
     async fn uninstall(&self, chart: &Value) -> Result<(), ChartError> {
         let release = Release::of(chart);
-        if !Record::of(chart, &release).is_some_and(|record| record.created) {
+        let record = Record::of(chart, &release).unwrap_or_default();
+        if !record.created {
             let message =
                 "nothing was uninstalled, because this HelmChart has not installed a release";
             self.record(chart, EventType::Normal, "UninstallSkipped", message.into());
         } else if let Some(current) = release.current(&self.api).await? {
+            let guard = self.guard(chart, &release);
+            if !(guard.ensure().await? && record.verified) {
+                guard.verify_records().await?;
+            }
             if let Some(data) = current.data_objects(&self.client).await?.first() {
                 let driver = if release.driver == "secret" {
                     ""

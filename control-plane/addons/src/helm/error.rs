@@ -29,9 +29,16 @@ pub enum ChartError {
     #[error("the record {0} of the release cannot be read; delete it")]
     Damaged(String),
     #[error(
-        "another helm command has left the release in the state {0}; if it has ended, run `helm rollback` or `helm uninstall`"
+        "another helm command has left the release in the state {0}; it counts as interrupted when spec.timeout has passed twice"
     )]
     Busy(String),
+    #[error("the release has more than {0} revisions; delete the records of old ones")]
+    TooManyRevisions(usize),
+    #[error(
+        "the record {record} of the release names {object}, which does not belong to the release, and helm might delete it; if the \
+         record is forged, delete it, and otherwise give that object the annotations meta.helm.sh/release-name and release-namespace"
+    )]
+    Foreign { record: String, object: String },
     #[error(
         "the release has failed, and spec.failurePolicy is abort; see `helm history`, and run `helm rollback` or `helm uninstall`"
     )]

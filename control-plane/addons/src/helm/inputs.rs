@@ -1,4 +1,4 @@
-//! From a HelmChart, its HelmChartConfig and their Secrets to the arguments and files of `helm upgrade --install`.
+//! From a HelmChart, its HelmChartConfig and their Secrets to the arguments and files of `helm install` or `helm upgrade`.
 //!
 //! A user's text is only ever the content of a file, the value in `--flag=VALUE`, or an argument after `--`.
 
@@ -105,10 +105,10 @@ impl Inputs {
     /// `config` is null if there is no HelmChartConfig.
     pub async fn gather(api: &Api, chart: &Value, config: &Value) -> Result<Self, ChartError> {
         let (spec, namespace) = (&chart["spec"], chart.namespace());
-        if !matches!(spec.text(&["helmVersion"]), "" | "v3") {
+        if spec.text(&["helmVersion"]) == "v2" {
             return Err(Invalid(
                 "helmVersion",
-                "only v3 is supported; remove the field",
+                "Helm 2 is not supported; remove the field",
             ));
         }
         let mut inputs = Self {

@@ -38,6 +38,13 @@ pub fn remove_leftovers(config: &HelmConfig) {
     let _ = std::fs::remove_dir_all(config.directory.join(NAME));
 }
 
+/// Only an installation runs a chart's install hooks, and only an upgrade deletes what the chart no longer renders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Install,
+    Upgrade,
+}
+
 /// Helm, set up for one release.
 pub struct Helm<'a> {
     config: &'a HelmConfig,
@@ -71,7 +78,12 @@ impl<'a> Helm<'a> {
         })
     }
 
-    pub async fn upgrade(&self, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
+    pub async fn deploy(
+        &self,
+        operation: Operation,
+        source: Source,
+        inputs: &Inputs,
+    ) -> Result<(), ChartError> {
         for (name, content) in &inputs.files {
             tokio::fs::write(self.home.path().join(name), content).await?;
         }
@@ -101,17 +113,17 @@ impl<'a> Helm<'a> {
                 format!("repository/{chart}").into()
             }
         };
-        let mut upgrade = self.command();
-        // Without --reset-values, Helm would keep the old values when the last of them is removed.
-        upgrade.args([
-            "upgrade",
-            "--install",
-            "--reset-values",
-            &self.timeout_flag(),
-        ]);
-        upgrade.args(&inputs.tls_flags).args(&inputs.upgrade_flags);
-        upgrade.args(["--", &self.release.name]).arg(chart);
-        self.run(upgrade, &[]).await
+        let mut deploy = self.command();
+        deploy.args(match operation {
+            // It takes over the objects of a failed attempt, and deletes none.
+            Operation::Install => ["install", "--replace"],
+            // Without this flag, Helm would keep the old values when the last of them is removed.
+            Operation::Upgrade => ["upgrade", "--reset-values"],
+        });
+        deploy.arg(self.timeout_flag());
+        deploy.args(&inputs.tls_flags).args(&inputs.upgrade_flags);
+        deploy.args(["--", &self.release.name]).arg(chart);
+        self.run(deploy, &[]).await
     }
 
     pub async fn uninstall(&self) -> Result<(), ChartError> {

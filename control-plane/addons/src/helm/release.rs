@@ -1,9 +1,10 @@
 //! A release as Helm stores it: one Secret or ConfigMap for each revision, with JSON in gzip in base64.
 
 use std::io::Read;
+use std::time::Duration;
 
 use api_client::{Client, Verb, escape};
-use api_machinery::{ObjectExt, ObjectMutExt};
+use api_machinery::{ObjectExt, ObjectMutExt, Timestamp};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
@@ -76,34 +77,104 @@ impl Release {
     }
 
     async fn newest(&self, api: &Api, selector: &str) -> Result<Option<Revision>, ChartError> {
-        let selector = escape(&format!("owner=helm,name={},{selector}", self.name)).into_owned();
-        let (mut newest, mut token) = (None, String::new());
+        let mut newest: Option<Revision> = None;
+        self.visit(api, selector, |revision| {
+            if newest
+                .as_ref()
+                .is_none_or(|known| known.number() < revision.number())
+            {
+                newest = Some(revision);
+            }
+        })
+        .await?;
+        Ok(newest)
+    }
+
+    /// Shows `visit` the revisions whose labels match, in no particular order.
+    pub async fn visit(
+        &self,
+        api: &Api,
+        selector: &str,
+        mut visit: impl FnMut(Revision),
+    ) -> Result<(), ChartError> {
+        let selector = format!("owner=helm,name={},{selector}", self.name);
+        let (selector, mut token) = (escape(selector.trim_end_matches(',')), String::new());
         for _ in 0..MAX_REVISIONS / PAGE {
             let path = format!(
                 "{}?labelSelector={selector}&limit={PAGE}&continue={token}",
                 self.collection()
             );
             let page = api.get_json(&path).await?;
-            let all = page.list(&["items"]).iter().chain(&newest);
-            newest = all
-                .max_by_key(|object| object.label("version")?.parse::<u64>().ok())
-                .cloned();
+            for object in page.list(&["items"]) {
+                visit(Revision {
+                    path: format!("{}/{}", self.collection(), object.name()),
+                    is_secret: self.driver == "secret",
+                    object: object.clone(),
+                });
+            }
             token = escape(page.text(&["metadata", "continue"])).into_owned();
             if token.is_empty() {
-                break;
+                return Ok(());
             }
         }
-        Ok(newest.map(|object: Value| Revision {
-            path: format!("{}/{}", self.collection(), object.name()),
-            is_secret: self.driver == "secret",
-            object,
-        }))
+        Err(ChartError::TooManyRevisions(MAX_REVISIONS))
     }
+
+    /// Whether a revision has succeeded, so that the chart's install hooks have run.
+    pub async fn was_deployed(&self, api: &Api) -> Result<bool, ChartError> {
+        let succeeded = self.newest(api, "status in (deployed,superseded)").await?;
+        let uninstalled = self.newest(api, "status=uninstalled").await?;
+        Ok(succeeded.and_then(|one| one.number()) > uninstalled.and_then(|one| one.number()))
+    }
+
+    /// Deletes the failed revisions other than `current`. Unlike an upgrade, `helm install` has no limit on their number.
+    pub async fn prune_failed(&self, api: &Api, current: &Revision) -> Result<(), ChartError> {
+        let mut older = Vec::new();
+        self.visit(api, "status=failed", |revision| {
+            if revision.path != current.path {
+                older.push((revision.path, revision.object.uid().to_owned()));
+            }
+        })
+        .await?;
+        for (path, uid) in older {
+            api.delete(path, &uid).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The values that Go's decoder, which ignores the case of keys, may take for a field.
+fn fields<'a>(content: &'a Value, name: &'a str) -> impl Iterator<Item = &'a Value> {
+    let all = content.as_object().into_iter().flatten();
+    all.filter(move |(key, _)| key.to_uppercase() == name.to_uppercase())
+        .map(|(_, value)| value)
 }
 
 impl Revision {
     pub fn status(&self) -> &str {
         self.object.label("status").unwrap_or_default()
+    }
+
+    pub fn name(&self) -> &str {
+        self.object.name()
+    }
+
+    fn number(&self) -> Option<u64> {
+        self.object.label("version")?.parse().ok()
+    }
+
+    /// How long ago Helm gave the revision its status.
+    pub fn age(&self, now: Timestamp) -> Duration {
+        let created = self
+            .object
+            .text(&["metadata", "creationTimestamp"])
+            .parse()
+            .ok();
+        let modified = self.object.label("modifiedAt");
+        let modified =
+            modified.and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok());
+        let age = now.duration_since(created.max(modified).unwrap_or(now));
+        age.try_into().unwrap_or_default()
     }
 
     fn damaged(&self) -> ChartError {
@@ -152,17 +223,34 @@ impl Revision {
         Ok(())
     }
 
-    /// Those that exist, and that the chart itself does not protect.
-    pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
-        let objects =
-            manifest::rendered(self.content()?.text(&["manifest"])).map_err(|_| self.damaged())?;
-        let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
-        let mut pruner = Pruner::new(&mut api);
-        for object in objects {
+    /// The objects of the revision's manifest, with their namespaces filled in.
+    pub fn objects(&self) -> Result<Vec<(ObjectId, Value)>, ChartError> {
+        let mut objects = Vec::new();
+        for manifest in fields(&self.content()?, "manifest").filter_map(Value::as_str) {
+            objects.extend(manifest::rendered(manifest).map_err(|_| self.damaged())?);
+        }
+        let with_id = objects.into_iter().map(|object| {
             let mut id = ObjectId::of(&object);
             if id.namespace.is_empty() {
                 id.namespace = self.object.namespace().to_owned();
             }
+            (id, object)
+        });
+        Ok(with_id.collect())
+    }
+
+    /// The number by which Helm orders the revisions. It does not look at the label.
+    pub fn stored_number(&self) -> Result<Option<i64>, ChartError> {
+        Ok(fields(&self.content()?, "version")
+            .filter_map(Value::as_i64)
+            .max())
+    }
+
+    /// The objects that exist, whose deletion may lose data, and that the chart itself does not protect.
+    pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
+        let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
+        let mut pruner = Pruner::new(&mut api);
+        for (id, object) in self.objects()? {
             if object.annotation(RESOURCE_POLICY) != Some("keep")
                 && let Some((path, live)) = pruner.api.find(&id).await?
                 && let Some(reason) = pruner.risk_to_data(&id, &live).await?

@@ -24,6 +24,12 @@ kind: PersistentVolumeClaim
 metadata: {name: "{{ . }}"}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi} } }
 {{ end }}
+{{ if .Values.elsewhere }}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: dashboard, namespace: "{{ .Values.elsewhere }}"} }
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: installed, annotations: {helm.sh/hook: post-install} }, data: {shown: "yes"} }
+{{ end }}
 {{ if .Values.hook }}
 ---
 apiVersion: v1
@@ -256,4 +262,120 @@ fn another_namespace_needs_an_administrators_permission() -> Result<()> {
     setup.kubectl.run(&format!("create clusterrole{grant}"))?;
     setup.kubectl.run("label helmchart own retry=now")?;
     setup.shows("own", "1:::")
+}
+
+#[test]
+fn a_chart_that_was_never_deployed_is_installed_again() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart(
+        "shop",
+        json!({"elsewhere": "late", "claims": ["data"]}),
+    ))?;
+    setup.has_status("shop", "helm failed")?;
+    let claim = "get pvc data -o jsonpath={.metadata.uid}";
+    let uid = setup.kubectl.run(claim)?;
+    setup.kubectl.run("create namespace late")?;
+    setup.shows("installed", "yes")?;
+    prints(&setup.kubectl, claim, &uid)
+}
+
+#[test]
+fn an_upgrade_by_hand_that_was_interrupted_is_replaced() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    setup.apply(&chart("shop", json!({"a": "first"})))?;
+    setup.has_status("shop", "Deployed")?;
+    let log = setup.cluster.data_dir().join("helm.log");
+    let helm = Process::start(
+        &mut setup.shell("exec helm upgrade shop ./app --set hook=true"),
+        &log,
+    )?;
+    prints(
+        &setup.kubectl,
+        "get pods -o jsonpath={..metadata.name}",
+        "hook",
+    )?;
+    setup.sh("pkill -KILL -f '^helm upgrade shop'")?;
+    drop(helm);
+    let mut edited = chart("shop", json!({"a": "second"}));
+    edited["spec"]["timeout"] = "2s".into();
+    setup.apply(&edited)?;
+    setup.shows("shop", "3:second::")
+}
+
+#[test]
+fn a_tenant_cannot_steer_helm_through_the_records_of_a_release() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let kubectl = &setup.kubectl;
+    kubectl.run("create rolebinding tenant --clusterrole cluster-admin --user tenant")?;
+    kubectl.run("create namespace other")?;
+
+    // A record from before the HelmChart names an object that now belongs to somebody else.
+    setup.sh("helm install early ./app --set elsewhere=other")?;
+    kubectl.run("-n other annotate configmap dashboard meta.helm.sh/release-name-")?;
+    setup.apply(&chart("early", Value::Null))?;
+    setup.has_status("early", "does not belong to the release")?;
+    kubectl.run("-n other get configmap dashboard")?;
+
+    setup.apply(&chart("shop", Value::Null))?;
+    setup.has_status("shop", "Deployed")?;
+    let record = "secret sh.helm.release.v1.shop.v1";
+    let labels = json!({"owner": "helm", "name": "shop"});
+    let forged = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "forged", "labels": labels}});
+    for command in [
+        format!("label {record} status=superseded --overwrite"),
+        format!("label {record} owner-"),
+        format!("delete {record}"),
+        "delete --raw /api/v1/namespaces/default/secrets?labelSelector=name%3Dshop".to_owned(),
+        "create -f -".to_owned(),
+    ] {
+        let said = kubectl.fail(&format!("--as tenant {command}"), &forged.to_string())?;
+        contains(&said, "belongs to a HelmChart")?;
+    }
+    setup.sh("helm install own ./app --kube-as-user tenant && helm upgrade shop ./app")?;
+    kubectl.run("delete helmcharts -n kube-system --all")?;
+    prints(kubectl, "get validatingadmissionpolicybindings -o name", "")
+}
+
+#[test]
+fn one_undo_reverts_the_uninstallation_of_a_release() -> Result<()> {
+    let Some(setup) = Setup::new()? else {
+        return Ok(());
+    };
+    let kubectl = &setup.kubectl;
+    let undo = |arguments: &[&str]| {
+        xebec(
+            kubectl.kubeconfig(),
+            &[&["undo", "--yes"], arguments].concat(),
+        )
+    };
+    setup.sh(
+        "helm install mine ./app --set claims={data} && helm upgrade mine ./app --reuse-values",
+    )?;
+    let uids = "get configmap/mine pvc/data -o jsonpath={..metadata.uid}";
+    let (before, since) = (
+        kubectl.run(uids)?,
+        format!("--since={}", jiff::Timestamp::now()),
+    );
+    setup.sh("helm uninstall mine")?;
+    contains(&undo(&[&since])?, "changes are undone.")?;
+    prints(kubectl, uids, &before)?;
+    setup.sh("helm upgrade mine ./app --reuse-values --set a=again")?;
+    setup.shows("mine", "3:again::")?;
+
+    // The deletion of a HelmChart includes what Helm has done for it.
+    setup.apply(&chart("shop", Value::Null))?;
+    setup.has_status("shop", "Deployed")?;
+    let uids = "get configmap/shop secret/sh.helm.release.v1.shop.v1 -o jsonpath={..metadata.uid}";
+    let before = kubectl.run(uids)?;
+    kubectl.run("delete helmchart -n kube-system shop")?;
+    undo(&["-n", "kube-system", "helmchart/shop"])?;
+    prints(kubectl, uids, &before)?;
+    setup.apply(&chart("shop", json!({"a": "next"})))?;
+    setup.shows("shop", "2:next::")
 }
