@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use health::Health;
 use http::header::CONTENT_TYPE;
-use kube::config::AuthInfo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,6 +16,8 @@ const ATTEMPTS: u32 = 5;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// Between exchanges of a pre-shared token that succeed, since each creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// A master ends a request after a minute.
+const READ_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// As what a machine joins.
 pub struct Role {
@@ -100,17 +101,18 @@ async fn ask_with<T: DeserializeOwned>(
 ) -> Result<Result<T, kube::Error>> {
     // Nothing secret is sent before this has found the cluster that the token names.
     let ca = node::cluster_ca(first, &token.ca_hash).await?;
-    let mut config = kube::Config::new(first.parse().context("--join")?);
-    config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
-    config.auth_info = AuthInfo {
-        token: Some(token.bootstrap.to_string().into()),
-        ..AuthInfo::default()
-    };
+    let mut headers = Vec::new();
     if let Some(key) = node_key {
-        let header = (super::node_name::HEADER.parse()?, key.parse()?);
-        config.headers.push(header);
+        headers.push((super::node_name::HEADER.parse()?, key.parse()?));
     }
-    let client = kube::Client::try_from(config)?;
+    let client = node::TokenClient {
+        server: first,
+        ca: &ca,
+        token: &token.bootstrap.to_string(),
+        headers,
+        read_timeout: READ_TIMEOUT,
+    };
+    let client = client.build()?;
     let body = serde_json::to_vec(request)?;
     let mut delay = FIRST_RETRY;
     for _ in 0..ATTEMPTS {

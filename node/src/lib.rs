@@ -37,14 +37,14 @@ pub use node_core::removal::remove_tree;
 pub use node_core::shutdown::Shutdown;
 pub use node_core::sysctls::UnsafeSysctls;
 pub use node_core::thresholds::{MinimumReclaim, Signal, Thresholds};
-pub use node_runtime::containerd::client_environment;
+pub use node_runtime::containerd::{RegistryFindings, check_registries, client_environment};
 pub use node_runtime::images::has_imported_archives;
 pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;
 pub use enroll::{
-    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenExchange, TokenSource,
-    cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
+    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
+    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use node_io::find_program;

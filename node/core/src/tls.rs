@@ -1,12 +1,15 @@
 //! rustls configurations from PEM: the agent's client side and its listener. Knows certificates and nothing else.
 
+mod master;
+
 use std::sync::Arc;
 
+use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use tls_verify::{RequestClientCert, SkipVerify};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -69,13 +72,26 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// The agent as a client: trusts `ca` alone, shows `identity`, prefers HTTP/2.
+fn master_verifier(ca: &Pem) -> Result<master::MasterVerifier, AgentError> {
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
+    Ok(master::MasterVerifier(
+        verifier.build().map_err(invalid("CA"))?,
+    ))
+}
+
+/// A client that accepts only the masters of the cluster with this CA, at whatever address it reaches them.
+pub fn master_client(ca: &Pem) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, AgentError> {
+    Ok(ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(invalid("CA"))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(master_verifier(ca)?)))
+}
+
+/// The agent as a client of masters: trusts `ca` alone, shows `identity`, prefers HTTP/2.
 pub fn client_config(ca: &Pem, identity: &Identity) -> Result<ClientConfig, AgentError> {
     let what = "client identity";
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(invalid(what))?
-        .with_root_certificates(roots(ca)?)
+    let mut config = master_client(ca)?
         .with_client_auth_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
         .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

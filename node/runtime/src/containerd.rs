@@ -36,6 +36,7 @@ use health::{Check, Health};
 pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;
 pub use recovery::remove_container;
+pub use registries::{RegistryFindings, check_registries};
 pub use snapshotter::has_overlayfs;
 pub use state_dir::{remove_state, volatile_dir};
 pub(crate) use supervisor::{PROBE_PERIOD, PROBE_TIMEOUT};

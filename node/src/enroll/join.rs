@@ -4,14 +4,14 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use health::Check;
-use kube::{Client, Config};
+use kube::Client;
 use node_core::api;
 use node_core::api::Servers;
 use node_core::tasks::Tasks;
 use node_server::healthz::startup_check;
 
 use super::request::{Purpose, Subject};
-use super::{EnrollError, EnrollToken, Enrolled, TokenSource, request, trust};
+use super::{EnrollError, EnrollToken, Enrolled, TokenClient, TokenSource, request, trust};
 
 pub(super) const RETRY: Duration = Duration::from_secs(3);
 /// Each exchange of a pre-shared token creates a Secret.
@@ -36,7 +36,14 @@ impl Enrolled {
                     let fix = "--server has no port, so 443 is used; masters listen on 6443";
                     check.fail_with_fix(error, fix);
                 }
-                Err(error) if error.is_transient() => check.fail(error),
+                Err(error @ EnrollError::File { .. }) => {
+                    check.fail_with_fix(error, "make room on that disk, or make it writable");
+                }
+                Err(error) if error.is_transient() => {
+                    let fix =
+                        "check that --server leads to a running master, and this machine's clock";
+                    check.fail_with_fix(error, fix);
+                }
                 outcome => return outcome.inspect(|()| check.pass()),
             }
             tokio::time::sleep(RETRY).await;
@@ -66,7 +73,14 @@ impl Enrolled {
     /// Nothing on the disk is replaced before the cluster has given a certificate.
     async fn join_with(&self, server: &str, token: &EnrollToken) -> Result<(), EnrollError> {
         let ca = trust::cluster_ca(server, &token.ca_hash).await?;
-        let client = token_client(server, &ca, &token.bootstrap)?;
+        let client = TokenClient {
+            server,
+            ca: &ca,
+            token: &token.bootstrap,
+            headers: Vec::new(),
+            read_timeout: READ_TIMEOUT,
+        };
+        let client = client.build()?;
         let pair =
             request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
         let trusted = self.files.ca_hashes().unwrap_or_default();
@@ -161,19 +175,4 @@ impl Enrolled {
 fn lacks_port(server: &str) -> bool {
     let uri = server.parse::<http::Uri>();
     uri.is_ok_and(|uri| uri.port().is_none())
-}
-
-/// A client of the API that trusts this CA alone.
-fn token_client(server: &str, ca: &str, token: &str) -> Result<Client, EnrollError> {
-    let bad = EnrollError::Certificate;
-    let url = server
-        .parse()
-        .map_err(|e: http::uri::InvalidUri| bad(e.into()))?;
-    let mut config = Config::new(url);
-    config.root_cert = Some(vec![
-        trust::pem_der(ca.as_bytes()).map_err(|e| bad(e.into()))?,
-    ]);
-    config.auth_info.token = Some(token.to_owned().into());
-    config.read_timeout = Some(READ_TIMEOUT);
-    Client::try_from(config).map_err(|e| bad(e.into()))
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
-use kube::{Api, Client, Config};
-use node::{EnrollError, PreflightFailure};
+use kube::Api;
+use node::{EnrollError, PreflightFailure, TokenClient};
 use serde_json::json;
 
 use crate::cli::install::Role;
@@ -20,17 +20,32 @@ pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure>
     if let Some(token) = role.pre_shared_token() {
         return Vec::from_iter(check_pre_shared(role, url, &token).await);
     }
-    let fix = format!(
-        "run `xebec token create --role {}` on a master",
-        role.service().role
-    );
     match tokio::time::timeout(TIMEOUT, verify(role, url.trim_end_matches('/'), token)).await {
         Ok(Ok(())) => Vec::new(),
-        Ok(Err(error)) => vec![PreflightFailure::fatal(describe(&error), fix)],
+        Ok(Err(error)) => vec![PreflightFailure::fatal(
+            describe(&error),
+            advice(role, &error),
+        )],
         Err(_) => vec![PreflightFailure::warning(
             format!("{url} did not verify the token in time"),
             "run `xebec status` on that master",
         )],
+    }
+}
+
+/// A new token helps only if the master was reached.
+fn advice(role: &Role, error: &anyhow::Error) -> String {
+    let create = format!(
+        "run `xebec token create --role {}` on a master",
+        role.service().role
+    );
+    match error.downcast_ref() {
+        Some(EnrollError::WrongCa { .. }) => {
+            format!("name a master of the token's cluster, or {create} of this one")
+        }
+        Some(EnrollError::UnknownToken) => create,
+        None if !error.is::<kube::Error>() => create,
+        _ => "check that this address leads to a master's API, and this machine's clock".to_owned(),
     }
 }
 
@@ -60,9 +75,14 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
     let token: JoinToken = token.parse().context("--token")?;
     // The secret goes only to a server whose CA the token names.
     let ca = node::cluster_ca(url, &token.ca_hash).await?;
-    let mut config = Config::new(url.parse()?);
-    config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
-    config.auth_info.token = Some(token.bootstrap.to_string().into());
+    let client = TokenClient {
+        server: url,
+        ca: &ca,
+        token: &token.bootstrap.to_string(),
+        headers: Vec::new(),
+        read_timeout: TIMEOUT,
+    };
+    let client = client.build()?;
     let spec = match role {
         Role::Agent(_) => {
             json!({"resourceAttributes": {"verb": "create", "group": "certificates.k8s.io", "resource": "certificatesigningrequests"}})
@@ -73,10 +93,7 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
         }
     };
     let review: SelfSubjectAccessReview = serde_json::from_value(json!({"spec": spec}))?;
-    let review = match Api::all(Client::try_from(config)?)
-        .create(&Default::default(), &review)
-        .await
-    {
+    let review = match Api::all(client).create(&Default::default(), &review).await {
         Err(kube::Error::Api(status)) if status.code == 401 => bail!(EnrollError::UnknownToken),
         review => review?,
     };

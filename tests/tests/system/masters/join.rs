@@ -56,6 +56,52 @@ fn workers_join_with_a_token() -> Result<()> {
     strangers(&kubeconfig, &network.host(12)?, &server, secret)
 }
 
+/// The master gets the address after it has made its certificate, as if a load balancer or a DNS name led to it.
+#[test]
+fn machines_join_at_an_address_that_no_certificate_names() -> Result<()> {
+    let network = Network::new()?;
+    let mut flags = vec!["--disable-agent".to_owned()];
+    let mut master = Machine::start(network.host(10)?, "server", "master-1", &flags)?;
+    let (kubectl, kubeconfig) = (master.kubectl()?, master.kubeconfig());
+    let address = master.host.address.to_string();
+    let alias = format!(
+        "{}.99",
+        address.rsplit_once('.').context("an IPv4 address")?.0
+    );
+    let mut ip = master.host.command("ip");
+    run(
+        ip.args(["address", "add", &format!("{alias}/32"), "dev", "lo"]),
+        "",
+    )?
+    .ok()?;
+    let create = |role| {
+        let created = eventually("a token", WAIT_TIMEOUT, || {
+            token(&kubeconfig, &["create", "--role", role])
+        });
+        anyhow::Ok(format!("--token={}", created?.trim()))
+    };
+
+    let (host, join) = (
+        network.host(11)?,
+        [format!("--server=https://{alias}:6443"), create("agent")?],
+    );
+    let checked = run(
+        host.command(binary()?).args(["check", "agent"]).args(&join),
+        "",
+    )?;
+    contains(&checked.stdout, "ok       token")?;
+    let _worker = Machine::start(host, "agent", "worker-1", &join)?;
+    ready_nodes(&kubectl, 1)?;
+
+    flags.extend([format!("--join=https://{alias}:6443"), create("server")?]);
+    let mut second = Machine::start(network.host(12)?, "server", "master-2", &flags)?;
+    let through_second = second.kubectl()?;
+    eventually("the second master serves", WAIT_TIMEOUT, || {
+        through_second.run("get node worker-1")
+    })
+    .map(drop)
+}
+
 /// A worker that was killed goes on without a token and without touching its containers; its certificates are the cluster's.
 fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<()> {
     let requests = kubectl.run("get csr")?;

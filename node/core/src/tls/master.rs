@@ -1,0 +1,103 @@
+//! Verifies that a server is a master of the cluster, whichever name or address has led to it.
+//!
+//! A DNS name, a load balancer or a forwarded port is in no certificate unless `--tls-san` names it. The CA also signs the nodes'
+//! certificates, so it alone proves too little. The verifier therefore asks for a name that every master has and no node can get.
+
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+
+const MASTER_NAME: &str = "kubernetes.default.svc";
+
+#[derive(Debug, thiserror::Error)]
+#[error("this server is no master: its certificate lacks the name {MASTER_NAME}")]
+struct NotAMaster;
+
+/// The handshake still announces the host that was dialled, because a load balancer may route by it.
+#[derive(Debug)]
+pub(super) struct MasterVerifier(pub Arc<WebPkiServerVerifier>);
+
+impl ServerCertVerifier for MasterVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _dialled: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let name = ServerName::try_from(MASTER_NAME).expect("it is a DNS name");
+        let verified = self
+            .0
+            .verify_server_cert(own, intermediates, &name, ocsp_response, now);
+        verified.map_err(|error| match error {
+            Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            ) => Error::Other(OtherError(Arc::new(NotAMaster))),
+            other => other,
+        })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0
+            .verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+
+    use super::*;
+    use crate::config::Pem;
+
+    #[test]
+    fn only_a_master_of_the_cluster_is_accepted_at_any_name() {
+        let [own, foreign] = ["own", "foreign"].map(|name| {
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        });
+        let verifier = super::super::master_verifier(&Pem::Inline(own.pem())).unwrap();
+        let dialled = ServerName::try_from("balancer.example").unwrap();
+        for (ca, name, error) in [
+            (&own, MASTER_NAME, None),
+            (&own, "balancer.example", Some("is no master")),
+            (&foreign, MASTER_NAME, Some("invalid peer certificate")),
+        ] {
+            let params = CertificateParams::new([name.to_owned()]).unwrap();
+            let certificate = params.signed_by(&KeyPair::generate().unwrap(), ca).unwrap();
+            let verified =
+                verifier.verify_server_cert(certificate.der(), &[], &dialled, &[], UnixTime::now());
+            let found = verified.err().map(|error| error.to_string());
+            assert_eq!(found.is_some(), error.is_some(), "{name}: {found:?}");
+            assert!(
+                found
+                    .unwrap_or_default()
+                    .contains(error.unwrap_or_default())
+            );
+        }
+    }
+}
