@@ -140,6 +140,8 @@ fn flags_of(entries: Map<String, Value>, command: &Command) -> Result<Vec<String
             Value::Bool(false) if find(command, &name).is_some_and(Arg::is_require_equals_set) => {
                 flags.push(format!("--{name}=false"));
             }
+            // The translation reports the key.
+            Value::Object(_) if find(command, &name).is_none() => flags.push(format!("--{name}")),
             Value::Array(items) if WHOLE_LISTS.contains(&name.as_str()) => {
                 let words: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
                 let words = words.with_context(|| format!("{name}: expected names"))?;
@@ -195,7 +197,8 @@ mod tests {
             ("https-port: 0443\nproxy-mode: IPTables", "--https-port=443 --proxy-mode=iptables"),
             ("node-name: a\nnode_name: b", "node_name is set twice"),
             ("node-name: [a, b]", "node-name: expected one value, not a list"),
-            ("node: {name: a}", "node: expected a value or a list of values"),
+            ("node-name: {name: a}", "node-name: expected a value or a list of values"),
+            ("unknown: {name: a}", "--unknown"),
             ("- a", "expected `flag: value` lines"),
         ];
         for (text, expect) in cases {

@@ -62,15 +62,12 @@ impl AuditArgs {
             "--audit-webhook-config-file",
             self.audit_webhook_config_file.as_deref(),
         )?;
-        // The start creates the data directory, and no other.
-        let folder = path
-            .parent()
-            .filter(|folder| *folder != Path::new("") && !server.starts_with(folder));
-        if let Some(folder) = folder {
+        // The start creates the folders that are missing.
+        if let Some(existing) = path.ancestors().skip(1).find(|folder| folder.exists()) {
             ensure!(
-                folder.is_dir(),
-                "--audit-log-path: create the directory {}",
-                folder.display()
+                existing.is_dir(),
+                "--audit-log-path: {} is not a directory",
+                existing.display()
             );
         }
         let is_on = webhook.is_some() || !path.as_os_str().is_empty();

@@ -126,8 +126,9 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
             let flags = retain(flags, |name| {
                 ["listen-client-urls", "data-dir", "help", "h", "version"].contains(&name)
             });
+            let flags = flags.into_iter().map(with_two_dashes);
             Some(Command::EnvtestEtcd(EtcdArgs::parse_from(
-                [program].into_iter().chain(flags),
+                [program.clone()].into_iter().chain(flags),
             )))
         }
         assets::API_SERVER => {
@@ -164,6 +165,14 @@ fn is_flag(word: &OsString) -> bool {
     word.as_encoded_bytes().starts_with(b"-")
 }
 
+/// etcd's parser, which is Go's, takes `-data-dir` as well as `--data-dir`.
+fn with_two_dashes(word: &OsString) -> OsString {
+    let has_one_dash = is_flag(word) && !word.as_encoded_bytes().starts_with(b"--") && word != "-h";
+    let mut spelt = OsString::from(if has_one_dash { "-" } else { "" });
+    spelt.push(word);
+    spelt
+}
+
 /// The flags whose names `keep` accepts, with their values. envtest's templates of arguments also yield empty words.
 fn retain(words: &[OsString], mut keep: impl FnMut(&str) -> bool) -> Vec<&OsString> {
     let mut is_kept = true;
@@ -195,6 +204,20 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn etcd_takes_flags_with_one_dash() {
+        let line = "etcd -data-dir d -wal-dir w -listen-client-urls=http://a";
+        let Some(Command::EnvtestEtcd(args)) =
+            parse(&Vec::from_iter(line.split(' ').map(OsString::from)))
+        else {
+            panic!("it is etcd's command line");
+        };
+        assert_eq!(
+            (args.data_dir, &*args.listen_client_urls),
+            ("d".into(), "http://a")
+        );
+    }
 
     #[test]
     fn the_flags_are_consistent_and_none_that_works_is_ignored() {

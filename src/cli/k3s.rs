@@ -17,6 +17,9 @@ use crate::config_file::find;
 pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 
+/// An unknown key that is this close to a flag is probably a misspelling of it.
+const MAX_TYPO_EDITS: usize = 2;
+
 pub type Environment = BTreeMap<OsString, OsString>;
 
 /// Says what to run instead of a command that only k3s has.
@@ -107,6 +110,10 @@ impl<'c> Translation<'c> {
             let name = table::long_name(word).unwrap_or(word.trim_start_matches('-'));
             let origin = Origin { word, file };
             if table::effect(FLAGS, name, "").is_none() {
+                if file.is_some() && find(self.command, name).is_none() {
+                    self.skip_unknown(origin, name);
+                    continue;
+                }
                 self.record_source(origin, name);
                 self.line.arguments.push(argument.clone());
                 continue;
@@ -118,6 +125,23 @@ impl<'c> Translation<'c> {
             };
             value = value.or_else(|| rest.next_if(is_value)?.to_str());
             self.flag(origin, name, value);
+        }
+    }
+
+    /// k3s skips the keys that it does not know, so files that are in use have collected some.
+    fn skip_unknown(&mut self, origin: Origin<'_>, name: &str) {
+        let flags = self.command.get_arguments().filter_map(clap::Arg::get_long);
+        let mut similar =
+            flags.filter(|flag| strsim::damerau_levenshtein(flag, name) <= MAX_TYPO_EDITS);
+        let why = match (find(&subcommand("server"), name), similar.next()) {
+            (Some(_), _) => "it is a setting of masters".to_owned(),
+            (None, Some(flag)) => format!("there is no such setting; did you mean {flag}?"),
+            (None, None) => "there is no such setting".to_owned(),
+        };
+        let notice = format!("{origin} has no effect: {why}");
+        // Each item of a list is an argument of its own.
+        if !self.line.notices.contains(&notice) {
+            self.line.notices.push(notice);
         }
     }
 

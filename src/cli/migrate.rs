@@ -83,14 +83,8 @@ impl Translated {
             Err(error) => return self.unsupported.push(error.to_string()),
         };
         self.notes.extend(line.notices);
-        for flag in line.arguments.iter().map(|flag| flag.to_string_lossy()) {
-            match crate::config_file::find(command, split_flag(&flag).0) {
-                Some(_) => self.flags.push(flag.into_owned()),
-                None => self
-                    .unsupported
-                    .push(format!("{name} in {source}: Xebec has no such setting")),
-            }
-        }
+        let flags = line.arguments.iter().map(|flag| flag.to_string_lossy());
+        self.flags.extend(flags.map(String::from));
     }
 }
 

@@ -17,6 +17,7 @@ use crate::service::Service;
 
 const STORE: &str = "store";
 const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+const K3S_REGISTRIES: &str = "/etc/rancher/k3s/registries.yaml";
 
 /// The command that was asked for. Ends the process with clap's message where the arguments are wrong or ask for help.
 ///
@@ -209,6 +210,15 @@ fn gather(
         .chain(line.notices.iter().map(String::as_str));
     if is_of_k3s && service == Service::SERVER && !words.any(|word| word.contains("traefik")) {
         line.notices.push("k3s would install Traefik; a new cluster of Xebec gets it only with --ingress-controller traefik".into());
+    }
+    let mut flags = line.arguments.iter().filter_map(|word| word.to_str());
+    if is_of_k3s
+        && Path::new(K3S_REGISTRIES).exists()
+        && !flags.any(|flag| flag.starts_with("--private-registry"))
+    {
+        line.notices.push(format!(
+            "{K3S_REGISTRIES} has no effect unless --private-registry names it; Xebec's own is /etc/xebec/registries.yaml"
+        ));
     }
     Ok(line)
 }

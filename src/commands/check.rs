@@ -23,9 +23,11 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 
 type Check = fn(&Role) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 7] = [
+const CHECKS: [(&str, Check); 9] = [
     ("programs", programs),
     ("kernel", kernel),
+    ("name", node_name),
+    ("registries", registries),
     ("address", address),
     ("ports", ports::check),
     ("firewall", firewall::check),
@@ -92,6 +94,40 @@ fn programs(role: &Role) -> Vec<PreflightFailure> {
 
 fn kernel(role: &Role) -> Vec<PreflightFailure> {
     role.node().map_or_else(Vec::new, |_| node::check_kernel())
+}
+
+/// A Node whose name the API rejects would never register.
+fn node_name(role: &Role) -> Vec<PreflightFailure> {
+    let given = match role {
+        Role::Server(args) if !args.disable_agent => &args.node_name,
+        Role::Agent(args) => &args.node_name,
+        _ => return Vec::new(),
+    };
+    let what = match given.clone().map_or_else(crate::machine::node_name, Ok) {
+        Ok(name) if api_machinery::dns_subdomain_errors(&name).is_empty() => return Vec::new(),
+        Ok(name) => format!("{name:?} is not a valid name for a Node"),
+        Err(error) => format!("{error:#}"),
+    };
+    let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
+    vec![PreflightFailure::fatal(what, fix)]
+}
+
+fn registries(role: &Role) -> Vec<PreflightFailure> {
+    let kubelet = role.node().map(|node| &node.kubelet);
+    let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none())
+    else {
+        return Vec::new();
+    };
+    let found = node::check_registries(kubelet.runtime.private_registry.as_deref());
+    let errors = found
+        .errors
+        .into_iter()
+        .map(|what| PreflightFailure::fatal(what, "correct the file"));
+    let warnings = found
+        .warnings
+        .into_iter()
+        .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
+    errors.chain(warnings).collect()
 }
 
 fn address(role: &Role) -> Vec<PreflightFailure> {

@@ -22,13 +22,18 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
     })
 }
 
-/// The part of a message that names a field, unless that may be more than a name, as after a missing space.
+/// Whether a key is safe to show. After a missing space, a key includes its value.
+pub fn is_field_name(key: &str) -> bool {
+    key.chars()
+        .all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))
+}
+
+/// The part of a message that names a field.
 fn about_field(message: &str) -> Option<String> {
     ["unknown field", "missing field"].iter().find_map(|what| {
         let (_, rest) = message.split_once(&format!("{what} `"))?;
         let (name, _) = rest.split_once('`')?;
-        let is_name = name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-        Some(match is_name {
+        Some(match is_field_name(name) {
             true => format!("{what} `{name}`"),
             false => (*what).to_owned(),
         })

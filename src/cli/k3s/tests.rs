@@ -44,6 +44,28 @@ fn lines_are_translated() {
 }
 
 #[test]
+fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
+    let command = subcommand("agent");
+    let mut translation = Translation::new(&command, &Environment::new());
+    let keys = [
+        "--no-deploy=a",
+        "--no-deploy=b",
+        "--node-nmae=s3cret",
+        "--https-port=1",
+        "--self-fence",
+    ];
+    translation.add(&keys.map(OsString::from), Some("f"));
+    let line = translation.finish().unwrap();
+    assert_eq!(line.arguments, ["--self-fence"]);
+    let expected = [
+        "no-deploy in f has no effect: there is no such setting",
+        "node-nmae in f has no effect: there is no such setting; did you mean node-name?",
+        "https-port in f has no effect: it is a setting of masters",
+    ];
+    assert_eq!(line.notices, expected);
+}
+
+#[test]
 fn what_cannot_work_is_named_without_its_value() {
     for (given, expect) in [
         (

@@ -2,9 +2,9 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/plugin/pkg/audit/log`.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -178,6 +178,12 @@ impl Output {
         }
         if config.path == Path::new("-") {
             return Ok(Self::Standard);
+        }
+        if let Some(folder) = config.path.parent() {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder)?;
         }
         let (file, size) = open(&config.path)?;
         Ok(Self::File(LogFile {

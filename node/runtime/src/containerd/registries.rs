@@ -9,10 +9,12 @@ mod rewrite;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use toml::Table;
 
 use super::config::{CRI_PLUGIN, HOSTS_DIR, Paths, table_at};
@@ -28,43 +30,53 @@ const DOCKER_HUB: &str = "docker.io";
 /// The host that containerd asks for Docker Hub's images.
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
+/// Keys that have no effect. As in k3s, they do not keep the rest of the file from being used.
+type Unknown = BTreeMap<String, IgnoredAny>;
+
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct File {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
+    /// k3s' type has this key, so programs write it. k3s does not use it.
+    auths: Option<Unknown>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Mirror {
     endpoint: Option<Vec<String>>,
     rewrite: Option<BTreeMap<String, String>>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Config {
     auth: Option<Auth>,
     tls: Option<Tls>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Auth {
     username: Option<String>,
     password: Option<String>,
     auth: Option<String>,
     identity_token: Option<String>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Tls {
     ca_file: Option<String>,
     cert_file: Option<String>,
     key_file: Option<String>,
     insecure_skip_verify: Option<bool>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 impl File {
@@ -80,6 +92,44 @@ impl File {
     fn configs(&self) -> impl Iterator<Item = (&str, &Config)> {
         let all = self.configs.iter().flatten();
         all.filter_map(|(host, config)| Some((host.as_str(), config.as_ref()?)))
+    }
+
+    /// One sentence for each key that has no effect.
+    fn warnings(&self) -> Vec<String> {
+        // Any other key may be a URL with a password, and is reported as an error.
+        let is_shown = |host: &str| host == WILDCARD || hosts::is_host(host);
+        let mut tables = vec![(String::new(), &self.unknown)];
+        for (host, mirror) in self.mirrors().filter(|(host, _)| is_shown(host)) {
+            tables.push((format!("mirrors.{host}."), &mirror.unknown));
+        }
+        for (host, config) in self.configs().filter(|(host, _)| is_shown(host)) {
+            let place = |table| format!("configs.{host}.{table}");
+            tables.push((place(""), &config.unknown));
+            tables.extend(
+                config
+                    .auth
+                    .as_ref()
+                    .map(|auth| (place("auth."), &auth.unknown)),
+            );
+            tables.extend(config.tls.as_ref().map(|tls| (place("tls."), &tls.unknown)));
+        }
+        let keys = tables
+            .iter()
+            .flat_map(|(place, unknown)| unknown.keys().map(move |key| (place, key)));
+        let mut warnings = Vec::from_iter(keys.map(|(place, key)| {
+            let key = if private_yaml::is_field_name(key) {
+                key
+            } else {
+                "…"
+            };
+            format!("the unknown key {place}{key} is ignored")
+        }));
+        if self.auths.as_ref().is_some_and(|auths| !auths.is_empty()) {
+            warnings.push(
+                "auths is ignored, as in k3s: move each entry to configs.HOST.auth".to_owned(),
+            );
+        }
+        warnings
     }
 
     fn tls(&self, host: &str) -> Option<&Tls> {
@@ -99,10 +149,12 @@ fn api_host(host: &str) -> &str {
 /// What is wrong with the file, or with one entry, which is then left out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RegistryError {
-    #[error("{0}; the last valid version stays in effect")]
+    #[error("{0}")]
     Read(#[from] io::Error),
-    #[error("{0}; the last valid version stays in effect")]
+    #[error("{0}")]
     Yaml(#[from] YamlError),
+    #[error("{0}; the last valid version stays in effect")]
+    Outdated(Box<RegistryError>),
     #[error("a key of {0} is not a host with an optional port, such as registry.example:5000")]
     Host(&'static str),
     #[error(
@@ -129,6 +181,30 @@ pub(super) struct Registries {
     /// The table `registry.configs`.
     credentials: Table,
     pub(super) problems: Vec<RegistryError>,
+    warnings: Vec<String>,
+}
+
+/// What is wrong with a `registries.yaml`. Each text begins with the file's name.
+#[derive(Debug, Default)]
+pub struct RegistryFindings {
+    /// The file or one of its entries cannot be used.
+    pub errors: Vec<String>,
+    /// A key has no effect.
+    pub warnings: Vec<String>,
+}
+
+/// Reads the file as a start does, and writes nothing. It needs a Tokio runtime.
+pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
+    let read = Registries::read(named, &Rewriter::default());
+    let (errors, warnings) = match read {
+        Ok(registries) => (registries.problems, registries.warnings),
+        Err(error) => (vec![error], Vec::new()),
+    };
+    let in_file = |text: &dyn Display| format!("{}: {text}", file(named).display());
+    RegistryFindings {
+        errors: errors.iter().map(|error| in_file(error)).collect(),
+        warnings: warnings.iter().map(|warning| in_file(warning)).collect(),
+    }
 }
 
 /// The operator's file.
@@ -146,19 +222,33 @@ fn last_valid(paths: &Paths) -> PathBuf {
 }
 
 impl Registries {
-    pub(super) fn load(named: Option<&Path>, paths: &Paths, rewriter: &Rewriter) -> Registries {
+    fn read(named: Option<&Path>, rewriter: &Rewriter) -> Result<Registries, RegistryError> {
         let text = match text_file::read(file(named)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound && named.is_none() => Ok(String::new()),
-            text => text.map_err(RegistryError::from),
+            Err(e) if e.kind() == io::ErrorKind::NotFound && named.is_none() => String::new(),
+            text => text?,
         };
-        let parse = |text| Registries::parse(text, rewriter);
-        text.and_then(parse).unwrap_or_else(|error| {
-            let former = std::fs::read_to_string(last_valid(paths)).unwrap_or_default();
-            Registries {
-                problems: vec![error],
-                ..parse(former).unwrap_or_default()
+        Registries::parse(text, rewriter)
+    }
+
+    pub(super) fn load(named: Option<&Path>, paths: &Paths, rewriter: &Rewriter) -> Registries {
+        let former = std::fs::read_to_string(last_valid(paths)).unwrap_or_default();
+        match Registries::read(named, rewriter) {
+            Ok(registries) => {
+                // The file is read every few seconds.
+                for warning in registries
+                    .warnings
+                    .iter()
+                    .filter(|_| registries.text != former)
+                {
+                    tracing::warn!(file = %file(named).display(), "{warning}");
+                }
+                registries
             }
-        })
+            Err(error) => Registries {
+                problems: vec![RegistryError::Outdated(error.into())],
+                ..Registries::parse(former, rewriter).unwrap_or_default()
+            },
+        }
     }
 
     fn parse(text: String, rewriter: &Rewriter) -> Result<Registries, RegistryError> {
@@ -168,6 +258,7 @@ impl Registries {
         }
         let file = File::parse(&text)?;
         registries.text = text;
+        registries.warnings = file.warnings();
         registries.hosts = hosts::files(&file, rewriter, &mut registries.problems);
         for (host, config) in file.configs() {
             match &config.auth {

@@ -80,7 +80,11 @@ fn mistakes_are_named_without_passwords() {
     for (text, expected) in [
         ("configs: {a: {auth: secret}}", "line 1"),
         ("configs:\n  a: {auth: {password: \"secret}}", "line 2"),
-        ("configs: {a: {auth: {password:secret}}}", "line 1"),
+        (
+            "configs: {a: {auth: {password:secret}}}",
+            "configs.a.auth.…",
+        ),
+        ("auths: {a: {password: secret}}", "configs.HOST.auth"),
         ("configs: {a: {auth: {pasword: secret}}}", "pasword"),
         ("mirrors: {a: {endpoints: []}}", "endpoints"),
         ("mirrors: {../a: {endpoint: [b]}}", "a key of mirrors"),
@@ -95,13 +99,42 @@ fn mistakes_are_named_without_passwords() {
         ("configs: {a: {tls: {key_file: /k}}}", "needs cert_file"),
         ("configs: {a: {tls: {ca_file: ca.crt}}}", "ca.crt is not"),
     ] {
-        let problems = Registries::parse(text.into(), &Rewriter::default())
-            .map_or_else(|e| vec![e], |r| r.problems);
-        let said: String = problems.iter().map(ToString::to_string).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let found = check_registries(Some(file.path()));
+        let said = [found.errors, found.warnings].concat().concat();
         assert!(said.contains(expected), "{text}: {said}");
         assert!(!said.contains("secret"), "{said}");
     }
     assert!(parse("# nothing yet\n").hosts.is_empty());
+}
+
+#[test]
+fn unknown_keys_leave_the_rest_in_effect() {
+    let known = "mirrors: {docker.io: {endpoint: [m.example]}}\nconfigs: {m.example: {auth: {password: 007}}}\n";
+    let expected = parse(known);
+    for (text, warnings) in [
+        (format!("{known}auths: {{}}"), 0),
+        (format!("{known}auths:"), 0),
+        (format!("{known}future: [{{a: 1}}]"), 1),
+        (
+            known
+                .replace("]}", "], insecure: true}")
+                .replace("007}", "007, email: a}, note: 1"),
+            3,
+        ),
+    ] {
+        let found = parse(&text);
+        assert_eq!(
+            (&found.hosts, &found.credentials),
+            (&expected.hosts, &expected.credentials)
+        );
+        assert_eq!(
+            (found.problems.len(), found.warnings.len()),
+            (0, warnings),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -31,7 +31,7 @@ const CASES: [(&str, &str, &str); 26] = [
     (AUTHORIZATION, "authorizers: [{type: RBAC, name: rbac}]", "must include Node and RBAC"),
     (AUTHORIZATION, "authorizers: [{type: Webhook, name: a, webhook: {timeout: 1m}}]", "authorizers[0].webhook.timeout"),
     ("--audit-policy-file=file", "{apiVersion: audit.k8s.io/v1, kind: Policy}", "0 rules"),
-    ("--audit-log-path=absent/audit.log", "", "create the directory absent"),
+    ("--audit-log-path=file/audit.log", "a", "file is not a directory"),
     ("--etcd-s3", "", "needs --etcd-s3-bucket"),
     ("--service-account-key-file=file", "a", "has no key in PEM"),
     ("--enable-admission-plugins=PodSecurityPolicy", "", "there is no plugin PodSecurityPolicy"),
