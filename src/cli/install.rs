@@ -157,7 +157,8 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
             .is_some_and(|names| names[0] == "FILE" || names[0] == "DIR");
         let mut values = Vec::new();
         for given in matches.get_raw(id).into_iter().flatten() {
-            let given = match is_path && !given.is_empty() && given != "-" {
+            let is_inline = super::s3::inline_ca(given).is_some();
+            let given = match is_path && !given.is_empty() && given != "-" && !is_inline {
                 true => std::path::absolute(given)?.into_os_string(),
                 false => given.to_owned(),
             };

@@ -1,8 +1,10 @@
 //! The flags for snapshots in S3-compatible storage, named as k3s'. The aliases are those of `k3s etcd-snapshot`.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, ValueEnum};
 use masters::backups::{Bucket, BucketOptions};
 
@@ -16,7 +18,7 @@ pub struct S3Args {
     /// Host and port, or URL, of the storage [default: Amazon S3 in --etcd-s3-region].
     #[arg(long, alias = "s3-endpoint", value_name = "HOST[:PORT]")]
     pub etcd_s3_endpoint: Option<String>,
-    /// CA of the endpoint's certificate, besides those of the system.
+    /// CA of the endpoint's certificate, besides those of the system: a file, or its content in base64.
     #[arg(long, alias = "s3-endpoint-ca", value_name = "FILE")]
     pub etcd_s3_endpoint_ca: Option<PathBuf>,
     /// Do not verify the endpoint's certificate.
@@ -69,7 +71,7 @@ pub struct S3Args {
     /// Folder in the bucket; give each cluster its own.
     #[arg(long, alias = "s3-folder", value_name = "NAME")]
     pub etcd_s3_folder: Option<String>,
-    /// Proxy for the storage [default: that of HTTPS_PROXY and NO_PROXY].
+    /// Proxy for the storage, or `none` [default: that of HTTPS_PROXY and NO_PROXY].
     #[arg(long, alias = "s3-proxy", value_name = "URL")]
     pub etcd_s3_proxy: Option<String>,
     /// Timeout of one request, which carries at most 8 MiB.
@@ -88,7 +90,10 @@ impl S3Args {
     /// Checks the flags, and sends nothing.
     pub fn bucket(&self) -> anyhow::Result<Bucket> {
         let flags = self.clone();
-        let read_ca = |file: PathBuf| pem_file::authorities(("etcd-s3-endpoint-ca", &file));
+        let read_ca = |file: PathBuf| match inline_ca(file.as_os_str()) {
+            Some(pem) => Ok(pem),
+            None => pem_file::authorities(("etcd-s3-endpoint-ca", &file)),
+        };
         Bucket::new(&BucketOptions {
             endpoint: flags.etcd_s3_endpoint,
             skip_ssl_verify: flags.etcd_s3_skip_ssl_verify,
@@ -124,6 +129,13 @@ impl S3Args {
     pub fn is_given(&self) -> bool {
         self.etcd_s3 || self.names_storage()
     }
+}
+
+/// The certificates that a flag holds in base64 in the place of a file's name, as k3s allows.
+pub fn inline_ca(value: &OsStr) -> Option<String> {
+    let encoded = String::from_iter(value.to_str()?.split_whitespace());
+    let pem = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    pem.contains("-----BEGIN CERTIFICATE-----").then_some(pem)
 }
 
 fn timeout(text: &str) -> Result<Duration, &'static str> {

@@ -1,5 +1,6 @@
 //! `xebec cluster`: restore, reset and rejoin, each as one command on a master.
 
+mod newer;
 mod settings;
 
 use std::path::{Path, PathBuf};
@@ -78,6 +79,7 @@ async fn prepare(
         let saved = saved.with_context(|| {
             format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`")
         })?;
+        newer::check(&bucket, &saved).await?;
         println!("Downloading {bucket}/{}.", saved.name);
         atomic_file::private_folder(&server)?;
         bucket.download(&saved.name, &downloaded).await?;

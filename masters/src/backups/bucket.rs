@@ -1,5 +1,7 @@
 //! A folder of snapshots in S3-compatible storage. An object appears whole or not at all.
 
+mod transport;
+
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
@@ -18,6 +20,8 @@ use super::Saved;
 /// What one request carries, and a transfer holds in memory.
 const PART_BYTES: u64 = 8 << 20;
 const RETRIES: usize = 3;
+/// The value of `--etcd-s3-proxy` that overrides the environment.
+const NO_PROXY: &str = "none";
 const AMAZON: &str = "s3.amazonaws.com";
 
 /// The values of the flags `--etcd-s3-*`, under the rest of their names.
@@ -109,7 +113,11 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
         }
     }
     let variables = dialer::ProxySettings::from_environment().or_all_proxy();
-    Ok(match given(&options.proxy).or(variables.proxy_url(url)) {
+    let proxy = match given(&options.proxy) {
+        Some(NO_PROXY) => None,
+        given => given.or(variables.proxy_url(url)),
+    };
+    Ok(match proxy {
         Some(proxy) => client.with_proxy_url(proxy),
         // Without a proxy the client would read the variables by a rule of its own. This one applies to no host.
         None => client
@@ -145,6 +153,7 @@ impl Bucket {
         );
         let mut builder = AmazonS3Builder::new()
             .with_client_options(client_options(options, &url)?)
+            .with_http_connector(transport::Connector)
             .with_retry(RetryConfig {
                 max_retries: RETRIES,
                 ..RetryConfig::default()
@@ -189,6 +198,11 @@ impl Bucket {
         let mut saved: Vec<_> = saved.collect();
         saved.sort();
         Ok(saved)
+    }
+
+    /// False also if the storage does not tell.
+    pub(super) async fn has(&self, name: &str) -> Result<bool> {
+        Ok(self.client.head(&self.key(name)?).await.is_ok())
     }
 
     /// Under the file's name.
@@ -292,6 +306,60 @@ async fn read_part(file: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Answers as Amazon does for a bucket with Object Lock: first a stalled upload, and a listing with a key like `prod//notes`.
+    async fn amazon(listener: tokio::net::TcpListener) {
+        use tokio::io::AsyncWriteExt;
+        let listing = "<ListBucketResult><Contents><Key>prod/a.snapshot</Key><Size>5</Size><LastModified>2030-01-01T00:00:00Z</LastModified>\
+                       </Contents><CommonPrefixes><Prefix>prod//</Prefix></CommonPrefixes></ListBucketResult>";
+        for number in 0.. {
+            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            while !(request.ends_with(b"hello")
+                || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n"))
+            {
+                assert!(stream.read_buf(&mut request).await.unwrap() > 0);
+            }
+            let request = String::from_utf8_lossy(&request);
+            let (status, body) = match number {
+                _ if request.starts_with("GET") => (200, listing),
+                0 => (400, "<Error><Code>RequestTimeout</Code></Error>"),
+                _ if request.contains("content-md5: XUFAKrxLKna5cZ2REBfFkg==") => (200, ""),
+                _ => (400, "<Error><Code>InvalidRequest</Code></Error>"),
+            };
+            let head = format!(
+                "HTTP/1.1 {status} \r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}",
+                body.len()
+            );
+            stream
+                .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+                .await
+                .unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn uploads_and_listings_follow_the_rules_of_amazon() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let text = |text: &str| Some(text.to_owned());
+        let bucket = Bucket::new(&BucketOptions {
+            endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
+            access_key: text("access"),
+            secret_key: text("secret"),
+            bucket: text("backups"),
+            folder: text("prod"),
+            proxy: text(NO_PROXY),
+            timeout: Duration::from_secs(60),
+            ..BucketOptions::default()
+        })
+        .unwrap();
+        tokio::spawn(amazon(listener));
+        bucket.write("a.snapshot", &b"hello"[..]).await.unwrap();
+        let listed = bucket.list().await.unwrap();
+        assert_eq!(
+            Vec::from_iter(listed.iter().map(|saved| &saved.name)),
+            ["a.snapshot"]
+        );
+    }
 
     #[test]
     fn options_make_the_url_of_the_bucket() {

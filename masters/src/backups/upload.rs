@@ -51,13 +51,16 @@ pub async fn run(
 }
 
 async fn sync(bucket: &Bucket, folder: &Folder, latest: Option<Timestamp>) -> Result<()> {
-    let listed = bucket.list().await?;
-    let Some(latest) = latest else { return Ok(()) };
-    let name = folder.name(latest);
-    if listed.iter().all(|saved| saved.name != name) {
+    // A listing that fails must not keep a snapshot from leaving this machine.
+    if let Some(latest) = latest
+        && let name = folder.name(latest)
+        && !bucket.has(&name).await?
+    {
         bucket.upload(&folder.file(latest)).await?;
         tracing::info!(name, %bucket, "uploaded a snapshot");
     }
+    let listed = bucket.list().await?;
+    let Some(latest) = latest else { return Ok(()) };
     let ours = listed.iter().filter_map(|saved| folder.taken(&saved.name));
     for taken in folder.surplus(ours.collect(), latest) {
         bucket.delete(&folder.name(taken)).await?;
