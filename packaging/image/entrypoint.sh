@@ -102,6 +102,10 @@ prepare_server() {
     done &
 }
 
+# k3s' compose file gives its agents no command, only K3S_URL. A master that has joined stays one.
+if [ $# = 0 ]; then
+    if [ -n "${K3S_URL-}" ] && [ ! -d $DATA/server/store ]; then set -- agent; else set -- server; fi
+fi
 if [ "${1-}" = --in-cgroup-namespace ]; then
     shift
     prepare_node
@@ -110,4 +114,7 @@ elif [ "${1-}" = server ] || [ "${1-}" = agent ]; then
     echo "warning: this container is not privileged, so it cannot run pods: add --privileged, or run 'server --disable-agent'" >&2
 fi
 [ "${1-}" != server ] || prepare_server "$@"
+if grep -q " /var/lib/rancher/k3s " /proc/mounts; then
+    echo "warning: the volume at /var/lib/rancher/k3s does not hold Xebec's data: mount one at $DATA, or a new container starts empty" >&2
+fi
 exec tini -s -- xebec "$@"

@@ -11,8 +11,7 @@ from pathlib import Path
 MEDIA_TYPE = "application/vnd.oci.image."
 CONFIG = {
     "Entrypoint": ["/bin/entrypoint"],
-    "Cmd": ["server"],
-    "Env": ["PATH=/opt/xebec/bin:/opt/xebec/libexec:/opt/xebec/libexec/fallback:/bin"],
+    "Env": ["PATH=/opt/xebec/bin:/opt/xebec/libexec:/opt/xebec/libexec/fallback:/bin", "CONTAINERD_NAMESPACE=k8s.io"],
     "ExposedPorts": {"6443/tcp": {}},
     # containerd cannot put overlayfs on the container's own overlayfs.
     "Volumes": {"/var/lib/xebec": {}},
