@@ -170,6 +170,32 @@ mod tests {
         json!({"kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
     }
 
+    fn rows<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Rows {
+        let row = |object: &Value| {
+            let kind = crate::kinds::watched().find(|kind| object["kind"] == kind.name);
+            kind.unwrap().row(object).entry()
+        };
+        objects.into_iter().map(row).collect()
+    }
+
+    #[test]
+    fn a_target_port_that_no_pod_has_is_flagged() {
+        let ports = json!([{"name": "a", "targetPort": "http"}, {"name": "b", "targetPort": 81}]);
+        let service = json!({"kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": ports}});
+        for (port, why) in [
+            ("a", ""),
+            (
+                "b",
+                "none of its pods has a port named http, which is its targetPort",
+            ),
+        ] {
+            let metadata =
+                json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+            let slice = json!({"kind": "EndpointSlice", "metadata": metadata, "endpoints": [{}], "ports": [{"name": port}]});
+            assert_eq!(join(&rows([&service, &slice]))["Service//web"].why, why);
+        }
+    }
+
     #[test]
     fn a_workload_shows_the_root_cause() {
         let warning = |uid: &str| json!({"kind": "Event", "type": "Warning", "involvedObject": {"uid": uid}, "message": "warned"});
@@ -203,15 +229,8 @@ mod tests {
             (vec![waiting("ContainerCreating"), warning("earlier pod")], "waiting for its node to start it"),
             (vec![waiting("ContainerCreating"), warning("pod"), node], "node a is not ready"),
         ];
-        let row = |object: &Value| {
-            crate::kinds::watched()
-                .find(|kind| object["kind"] == kind.name)
-                .unwrap()
-                .row(object)
-                .entry()
-        };
         for (objects, expect) in cases {
-            let rows = objects.iter().chain([&web]).map(row).collect();
+            let rows = rows(objects.iter().chain([&web]));
             assert_eq!(join(&rows)["Deployment//web"].why, expect);
         }
     }

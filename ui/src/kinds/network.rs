@@ -41,12 +41,21 @@ pub fn service(row: Row, service: &Value) -> Row {
         )
         .with("external", external)
         .with("ports", Value::from_iter(ports))
+        .with("namedTargetPorts", named_target_ports(spec))
         .with("selector", selector.join(","))
         .with("trafficPolicy", spec.text(&["externalTrafficPolicy"]))
         .with(
             "conditions",
             Value::from_iter(conditions.map(|condition| condition.text(&["message"]))),
         )
+}
+
+/// By the name of each port, its `targetPort` if that is a name. Only such a port can be missing from a pod.
+fn named_target_ports(spec: &Value) -> Value {
+    let ports = spec.list(&["ports"]).iter();
+    ports
+        .filter_map(|port| Some((port.text(&["name"]), port["targetPort"].as_str()?)))
+        .collect()
 }
 
 /// The status and the reason, if the load balancer does not serve all of the Service.
@@ -94,6 +103,15 @@ pub fn endpoint_slice(mut row: Row, slice: &Value) -> Row {
         .filter(|endpoint| endpoint["conditions"]["ready"] != false);
     row.with("ready", ready.count())
         .with("total", endpoints.len())
+        .with(
+            "ports",
+            Value::from_iter(
+                slice
+                    .list(&["ports"])
+                    .iter()
+                    .map(|port| port.text(&["name"])),
+            ),
+        )
 }
 
 pub fn ingress(row: Row, ingress: &Value) -> Row {

@@ -1,6 +1,6 @@
 //! Joins a Service with its endpoints, and an Ingress with its Services. Pure.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::row::{Level, Row, Rows, key};
 
@@ -8,17 +8,26 @@ pub struct Endpoints<'a> {
     rows: &'a Rows,
     /// The numbers of ready endpoints and of all endpoints, by the key of their Service.
     counts: HashMap<&'a str, (u64, u64)>,
+    /// The key of a Service and the name of its port, for each port that has an endpoint.
+    served: HashSet<(&'a str, &'a str)>,
 }
 
 impl<'a> Endpoints<'a> {
     pub fn new(rows: &'a Rows) -> Self {
         let mut counts = HashMap::<_, (u64, u64)>::new();
+        let mut served = HashSet::new();
         for slice in rows.values().filter(|row| row.kind == "EndpointSlice") {
             let (ready, total) = counts.entry(slice.owner.as_str()).or_default();
             *ready += slice.fields["ready"].as_u64().unwrap_or(0);
             *total += slice.fields["total"].as_u64().unwrap_or(0);
+            let ports = slice.fields["ports"].as_array().into_iter().flatten();
+            served.extend(ports.filter_map(|name| Some((slice.owner.as_str(), name.as_str()?))));
         }
-        Self { rows, counts }
+        Self {
+            rows,
+            counts,
+            served,
+        }
     }
 
     /// Nothing is concluded from the absence of what could not be read.
@@ -40,13 +49,27 @@ impl<'a> Endpoints<'a> {
             .filter(|_| self.was_read("EndpointSlice"))
     }
 
+    /// A `targetPort` that names no port of the Service's pods.
+    fn missing_port(&self, service: &Row) -> Option<String> {
+        let key = service.key();
+        let mut targets = service.fields["namedTargetPorts"].as_object()?.iter();
+        let (_, target) =
+            targets.find(|(port, _)| !self.served.contains(&(&*key, port.as_str())))?;
+        target.as_str().map(str::to_owned)
+    }
+
     pub fn service(&self, service: Row) -> Row {
         let Some((ready, total)) = self.of(&service) else {
             return service;
         };
         let service = service.with("ready", format!("{ready}/{total}"));
         let why = match (ready, total, service.text("selector")) {
-            (1.., ..) => return service,
+            (1.., ..) => match self.missing_port(&service) {
+                Some(name) => {
+                    format!("none of its pods has a port named {name}, which is its targetPort")
+                }
+                None => return service,
+            },
             (_, 0, "") => "it has no selector and no endpoints".to_owned(),
             (_, 0, selector) => format!("no running pod matches its selector {selector}"),
             _ => "none of its endpoints is ready".to_owned(),
