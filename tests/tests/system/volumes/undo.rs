@@ -86,6 +86,19 @@ fn a_namespace_comes_back_with_its_rows_after_the_leader_died() -> Result<()> {
     contains(&helm("upgrade", 300, "20MB")?, "REVISION: 2")?;
     prints(&kubectl, PRICE, "300")?;
     answers("show shared_buffers", "20MB")?;
+    answers("select sum(id) from orders", "500500")?;
+
+    // One undo reverts an uninstallation, and the deletion of its claims.
+    let since = format!("--since={}", jiff::Timestamp::now());
+    let mut uninstall = Command::new(programs.join("bin/helm"));
+    uninstall.env("KUBECONFIG", kubectl.kubeconfig());
+    run(uninstall.args(["uninstall", "shop", "-n=shop"]), "")?.ok()?;
+    kubectl.run("-n shop delete pvc --all --timeout=180s")?;
+    println!(
+        "{}",
+        xebec(kubectl.kubeconfig(), &["undo", &since, "--yes"])?
+    );
+    contains(&helm("upgrade", 350, "20MB")?, "REVISION: 3")?;
     answers("select sum(id) from orders", "500500")
 }
 
