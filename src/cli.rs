@@ -1,5 +1,6 @@
 //! Every command and flag, with the help that teaches them.
 
+pub mod access;
 pub mod addons;
 pub mod audit;
 pub mod autoscaling;
@@ -123,6 +124,10 @@ pub enum Command {
     TestNode(run::TestNodeArgs),
     /// Create, list and delete join tokens, and change the pre-shared token.
     Token(TokenArgs),
+    /// Print or merge a kubeconfig under the cluster's own name, or make one for a further user.
+    ///
+    /// Without --user it has the credentials with which you run this command.
+    Kubeconfig(access::AccessArgs),
     /// List, remove and promote masters.
     Member(MemberArgs),
     /// Save, list, verify and restore snapshots of the datastore.

@@ -13,6 +13,7 @@ mod halt;
 mod history;
 mod import;
 mod install;
+mod kubeconfig;
 mod local_master;
 mod manual;
 mod member;
@@ -59,6 +60,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::EnvtestEtcd(args) => envtest::run_etcd(args),
         Command::EnvtestApiServer(args) => runtime()?.block_on(envtest::run_api_server(*args)),
         Command::Token(args) => runtime()?.block_on(token::run(args)),
+        Command::Kubeconfig(args) => runtime()?.block_on(kubeconfig::run(args)),
         Command::Member(args) => runtime()?.block_on(member::run(args)),
         Command::Store(args) => runtime()?.block_on(store::run(*args)),
         Command::Snapshot(args) => runtime()?.block_on(snapshot::run(args)),

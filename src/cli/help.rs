@@ -8,7 +8,7 @@ use super::Cli;
 const GROUPS: [(&str, &str); 6] = [
     (
         "Set up",
-        "check install token upgrade import migrate uninstall",
+        "check install kubeconfig token upgrade import migrate uninstall",
     ),
     (
         "Diagnose",
@@ -58,6 +58,8 @@ xebec token create --role server --ttl 1h
 xebec token rotate --new-token TOKEN
 xebec token list
 xebec token delete abc123
+xebec kubeconfig --merge
+xebec kubeconfig --user jane --role edit --namespace shop --expires 30d
 xebec member list
 xebec member remove master-3
 xebec member promote master-3

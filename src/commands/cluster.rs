@@ -13,7 +13,7 @@ pub use failover::{Connection, record_masters};
 
 impl ClusterArgs {
     /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
-    async fn config(&self) -> Result<Config> {
+    pub async fn config(&self) -> Result<Config> {
         let path = self.path();
         let mut kubeconfig = locate::read(&path)?;
         let context = self

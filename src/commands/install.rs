@@ -2,13 +2,14 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{check, status};
+use super::{check, kubeconfig, status};
 use crate::cli::install::{InstallArgs, Role};
 use crate::cli::{ClusterArgs, ServerArgs};
 use crate::data_disk::{DataDisk, Missing};
@@ -22,6 +23,8 @@ const TOKEN: &str = "XEBEC_TOKEN=";
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// Each poll is a process, and work for PID 1.
 const STATE_POLL: Duration = Duration::from_secs(1);
+/// A usual start is over sooner, and prints no causes.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
 pub async fn run(args: InstallArgs) -> Result<()> {
     let (role, service) = (&args.role, args.role.service());
@@ -224,14 +227,47 @@ fn provide_images(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Prints what a start that takes long is waiting for, each cause once.
+struct Progress {
+    cluster: ClusterArgs,
+    next: Instant,
+    shown: BTreeSet<String>,
+}
+
+impl Progress {
+    fn new(data_dir: &Path) -> Self {
+        Self {
+            cluster: ClusterArgs::at(data_dir),
+            next: Instant::now() + PROGRESS_PERIOD,
+            shown: BTreeSet::new(),
+        }
+    }
+
+    async fn show(&mut self) {
+        if Instant::now() < self.next {
+            return;
+        }
+        self.next = Instant::now() + PROGRESS_PERIOD;
+        for problem in status::local_problems(&self.cluster).await {
+            if self.shown.insert(problem.clone()) {
+                println!("Waiting: {problem}");
+            }
+        }
+    }
+}
+
 /// Starts the service again, and waits until it is ready or has ended.
 pub(super) async fn start(service: Service) -> Result<()> {
     let (name, init) = (service.name(), service.init());
     let (before, _) = init.state()?;
     println!("Starting {name}.");
     init.restart()?;
+    let mut progress = Progress::new(&service.data_dir()?);
     let is_ready = poll::every(STATE_POLL, START_TIMEOUT, async || {
         let (invocation, state) = init.state()?;
+        if state == State::Starting {
+            progress.show().await;
+        }
         ensure!(invocation != before && state != State::Starting);
         Ok(state == State::Ready)
     });
@@ -252,7 +288,10 @@ async fn greet(args: &ServerArgs) -> Result<()> {
     if !args.disable_agent {
         let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
         let client = cluster.client().await?;
+        println!("The API is ready; waiting for the node {name}.");
+        let mut progress = Progress::new(&args.data_dir);
         poll::until(START_TIMEOUT, async || {
+            progress.show().await;
             let nodes = status::nodes(&client).await?;
             let own = nodes
                 .iter()
@@ -265,12 +304,12 @@ async fn greet(args: &ServerArgs) -> Result<()> {
         })
         .await?;
     }
-    println!(
-        "This master is ready.\n\n  export KUBECONFIG={}\n  kubectl get nodes",
-        args.kubeconfig
-            .file()
-            .map_or_else(|| cluster.path(), |copy| copy.path)
-            .display()
-    );
+    println!("This master is ready.\n");
+    let is_linked = kubeconfig::link_for_root(&std::path::absolute(cluster.path())?);
+    let copy = args.kubeconfig.file().map(|copy| copy.path);
+    if let Some(file) = copy.or_else(|| (!is_linked).then(|| cluster.path())) {
+        println!("  export KUBECONFIG={}", file.display());
+    }
+    println!("  kubectl get nodes");
     Ok(())
 }

@@ -34,6 +34,13 @@ pub use rows::all as rows;
 /// A server that does not respond within this is not ready.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What the health checks of this machine's own service report, each as `check: cause. Fix: …`.
+pub async fn local_problems(cluster: &ClusterArgs) -> Vec<String> {
+    let mut problems = Problems::default();
+    Local::ask(cluster, &mut problems).await;
+    problems.0.into_iter().map(|(_, problem)| problem).collect()
+}
+
 /// Who has a problem, and `check: cause. Fix: …`. Two sources may report the same.
 #[derive(Default)]
 struct Problems(BTreeSet<(String, String)>);

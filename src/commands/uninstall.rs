@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{halt, member};
+use super::{halt, kubeconfig, member};
 use crate::cli::ClusterArgs;
 use crate::cli::install::{HaltArgs, UninstallArgs};
 use crate::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
@@ -44,6 +44,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         [PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))),
     );
     if purge {
+        kubeconfig::unlink_for_root(&ClusterArgs::at(&data_dir).path())?;
         files.extend([
             service.data_dir_record(),
             service.environment_file(),

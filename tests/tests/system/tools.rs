@@ -1,6 +1,7 @@
 //! The commands work when things are broken, and all find the cluster by one rule. Needs root.
 
 mod failover;
+mod kubeconfig;
 mod report;
 
 use std::fs;

@@ -1,0 +1,126 @@
+//! Adds one cluster to a user's kubeconfig. Every other entry and every unknown field stays.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::{Value, json};
+
+const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
+const AUTHORITY: &str = "certificate-authority-data";
+
+/// A kubeconfig that can take the cluster.
+pub struct Target {
+    file: PathBuf,
+    content: Value,
+}
+
+impl Target {
+    /// Fails if the file has another cluster under that name.
+    pub fn open(file: &Path, name: &str, cluster: &Value) -> Result<Self> {
+        // A link stays a link.
+        let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;
+        let shown = file.display();
+        ensure!(
+            file.file_name()
+                .is_none_or(|name| name != "admin.kubeconfig"),
+            "{shown} is a master's own file, which it rewrites: name another one with --merge=FILE"
+        );
+        let text = match text_file::read(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            text => text.with_context(|| format!("cannot read {shown}"))?,
+        };
+        let content = parse(&text).with_context(|| format!("{shown} is not a valid kubeconfig"))?;
+        let mut clusters = content["clusters"].as_array().into_iter().flatten();
+        let known = clusters
+            .find(|known| known["name"] == name)
+            .map(|known| &known["cluster"]);
+        ensure!(
+            known.is_none_or(|known| known[AUTHORITY] == cluster[AUTHORITY]),
+            "{shown} has a cluster {name} with another CA: choose another --name, or run `kubectl config delete-cluster {name}`"
+        );
+        Ok(Self { file, content })
+    }
+
+    /// Returns the file that was written.
+    pub fn add(mut self, kubeconfig: &Value) -> Result<PathBuf> {
+        merge(&mut self.content, kubeconfig);
+        std::fs::create_dir_all(self.file.with_file_name(""))?;
+        atomic_file::write_private(&self.file, super::yaml(&self.content)?)?;
+        Ok(self.file)
+    }
+}
+
+fn parse(text: &str) -> Result<Value> {
+    // The snippet would show keys and tokens.
+    let content: Value =
+        serde_saphyr::from_str(text).map_err(|error| anyhow!("{}", error.without_snippet()))?;
+    if content.is_null() {
+        return Ok(json!({"apiVersion": "v1", "kind": "Config"}));
+    }
+    let is_list = |list: &&str| content[*list].is_array() || content[*list].is_null();
+    ensure!(
+        content.is_object() && LISTS.iter().all(is_list),
+        "expected lists of clusters, users and contexts"
+    );
+    Ok(content)
+}
+
+/// Entries replace those of their names. The current context changes only if there is none.
+fn merge(existing: &mut Value, new: &Value) {
+    for list in LISTS {
+        let mut entries = existing[list].as_array().cloned().unwrap_or_default();
+        for entry in new[list].as_array().into_iter().flatten() {
+            entries.retain(|known| known["name"] != entry["name"]);
+            entries.push(entry.clone());
+        }
+        existing[list] = entries.into();
+    }
+    if existing["current-context"]
+        .as_str()
+        .is_none_or(str::is_empty)
+    {
+        existing["current-context"] = new["current-context"].clone();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_keeps_all_else_and_replaces_no_other_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("new/config");
+        let add = |name: &str, authority: &str| {
+            let cluster = json!({AUTHORITY: authority});
+            let new = json!({"clusters": [{"name": name, "cluster": cluster}], "users": [{"name": name}], "current-context": name});
+            Target::open(&file, name, &cluster)?.add(&new)
+        };
+        add("first", "a").unwrap();
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(
+            &file,
+            format!("{text}preferences: {{colors: true, token: '0123'}}\n"),
+        )
+        .unwrap();
+        add("second", "b").unwrap();
+        add("second", "b").unwrap();
+        assert!(
+            add("first", "b")
+                .unwrap_err()
+                .to_string()
+                .contains("another CA")
+        );
+        let merged = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
+        assert_eq!(
+            merged["users"],
+            json!([{"name": "first"}, {"name": "second"}])
+        );
+        assert_eq!(
+            merged["preferences"],
+            json!({"colors": true, "token": "0123"})
+        );
+        assert_eq!(merged["current-context"], "first");
+    }
+}
