@@ -184,13 +184,18 @@ impl PolicyRule {
     }
 }
 
+/// A rule names `RESOURCE/SUBRESOURCE` as one text. An access review may have all of that text in `resource`.
+///
+/// Upstream: `ResourceMatches` in `pkg/apis/rbac/v1/evaluation_helpers.go`.
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
-    if pattern == "*" {
-        return true;
-    }
-    match pattern.split_once('/') {
-        None => subresource.is_empty() && pattern == resource,
-        Some((first, second)) => second == subresource && (first == "*" || first == resource),
+    let is_subresource_of = |parent: &str| {
+        let rest = pattern.strip_prefix(parent);
+        rest.and_then(|rest| rest.strip_prefix('/')) == Some(subresource)
+    };
+    match subresource {
+        _ if pattern == "*" => true,
+        "" => pattern == resource,
+        _ => is_subresource_of(resource) || is_subresource_of("*"),
     }
 }
 
@@ -334,5 +339,66 @@ mod tests {
             json!([{"verbs": ["get"], "nonResourceURLs": ["/metrics"]}]),
             &[r#"{NonResourceURLs:["/metrics"], Verbs:["get"]}"#],
         );
+    }
+
+    #[test]
+    fn resource_and_subresource_are_matched_as_one_text() {
+        // The rule's resource, the request's resource and subresource, and whether they match.
+        let table = [
+            ("pods/status", "pods", "status", true),
+            ("pods/status", "pods/status", "", true),
+            ("pods/status", "pods", "", false),
+            ("pods/status", "pods/status", "status", false),
+            ("pods", "pods/status", "", false),
+            ("pods", "pods", "status", false),
+            ("pods/", "pods", "", false),
+            ("pods/*", "pods", "log", false),
+            ("pods/*", "pods", "*", true),
+            ("*/", "pods", "", false),
+            ("*/*", "pods", "log", false),
+            ("*/scale", "things", "scale", true),
+            ("*/scale", "things/scale", "", false),
+            ("*/scale", "*/scale", "", true),
+            ("*/a/b", "things", "a/b", true),
+            ("a/b/c", "a/b", "c", true),
+            ("a/b/c", "a", "b/c", true),
+            ("*", "a/b", "c", true),
+            ("pods", "*", "", false),
+        ];
+        for (pattern, resource, subresource, expected) in table {
+            let found = resource_matches(pattern, resource, subresource);
+            assert_eq!(found, expected, "{pattern} {resource:?} {subresource:?}");
+        }
+    }
+
+    /// Otherwise a user could grant more than the user holds.
+    #[test]
+    fn a_rule_allows_every_request_that_a_covered_rule_allows() {
+        let resources = ["*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t"];
+        let names: [&[&str]; 3] = [&[], &["x"], &["x", ""]];
+        let all: Vec<PolicyRule> = (resources.iter())
+            .flat_map(|resource| names.map(|names| json!([{"verbs": ["get"], "apiGroups": [""],
+                "resources": [resource], "resourceNames": names}])))
+            .flat_map(rules)
+            .collect();
+        let parts = ["a", "b"].map(|resource| ["", "s", "*", "s/t"].map(|sub| (resource, sub)));
+        let queries = parts.as_flattened().iter().flat_map(|&(resource, subresource)| {
+            ["", "x", "y"].map(|name| AccessQuery {
+                verb: "get",
+                resource,
+                subresource,
+                name,
+                is_resource: true,
+                ..AccessQuery::default()
+            })
+        });
+        let queries: Vec<_> = queries.collect();
+        for (held, wanted) in all.chunks(1).flat_map(|held| all.chunks(1).map(move |w| (held, w))) {
+            let is_covered = missing_permissions(held, wanted).is_empty();
+            assert!(is_covered || held != wanted, "{held:?}");
+            for query in queries.iter().filter(|query| is_covered && wanted[0].allows(query)) {
+                assert!(held[0].allows(query), "{held:?} {wanted:?} {query:?}");
+            }
+        }
     }
 }
