@@ -11,7 +11,7 @@ use futures::StreamExt;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use crate::{Backend, Call, ObjectReader, WatchStream};
+use crate::{Backend, Call, ChangedObject, ChangedObjects, ObjectReader, WatchStream};
 
 type Key = (String, String, String, String);
 
@@ -19,6 +19,8 @@ type Key = (String, String, String, String);
 #[derive(Default)]
 pub struct Objects {
     by_key: RwLock<BTreeMap<Key, Arc<Value>>>,
+    /// The revision of the last change of each key, deleted ones included.
+    revisions: Mutex<BTreeMap<Key, u64>>,
     changes: Arc<AtomicU64>,
 }
 
@@ -35,14 +37,19 @@ impl Objects {
                 .to_owned()
         };
         let key = key(group, plural, &meta("namespace"), &meta("name"));
-        self.by_key.write().insert(key, Arc::new(object));
-        self.changes.fetch_add(1, Ordering::Release);
+        self.by_key.write().insert(key.clone(), Arc::new(object));
+        self.record_change(key);
     }
 
     pub fn remove(&self, group: &str, plural: &str, namespace: &str, name: &str) {
         let key = key(group, plural, namespace, name);
         self.by_key.write().remove(&key);
-        self.changes.fetch_add(1, Ordering::Release);
+        self.record_change(key);
+    }
+
+    fn record_change(&self, key: Key) {
+        let mut revisions = self.revisions.lock();
+        revisions.insert(key, self.changes.fetch_add(1, Ordering::Release) + 1);
     }
 }
 
@@ -65,6 +72,24 @@ impl ObjectReader for Objects {
 
     fn changes(&self, _: &str, _: &str) -> Arc<AtomicU64> {
         self.changes.clone()
+    }
+
+    fn changed_since(&self, group: &str, plural: &str, since: Option<u64>) -> ChangedObjects {
+        let revisions = self.revisions.lock();
+        let changed = revisions
+            .iter()
+            .filter(|((g, p, _, _), revision)| g == group && p == plural && since < Some(**revision));
+        let objects = changed.map(|((_, _, namespace, name), revision)| ChangedObject {
+            namespace: namespace.clone(),
+            name: name.clone(),
+            revision: *revision,
+            json: self.get(group, plural, namespace, name).map(|object| object.to_string().into()),
+        });
+        ChangedObjects {
+            revision: self.changes.load(Ordering::Acquire),
+            is_full_list: since.is_none(),
+            objects: objects.collect(),
+        }
     }
 
     async fn get_latest(

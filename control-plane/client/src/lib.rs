@@ -38,4 +38,4 @@ pub use label_index::{Label, LabelIndex, SelectorIndex, label_pairs, shrink};
 pub use memoized::Memoized;
 pub use panics::Panics;
 pub use queue::WorkQueue;
-pub use reader::ObjectReader;
+pub use reader::{ChangedObject, ChangedObjects, ObjectReader};

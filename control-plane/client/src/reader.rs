@@ -7,7 +7,31 @@ use std::sync::atomic::AtomicU64;
 
 use api_machinery::Status;
 use async_trait::async_trait;
+use bytes::Bytes;
 use serde_json::Value;
+
+/// The objects of one kind that changed after a revision.
+#[derive(Debug, Default)]
+pub struct ChangedObjects {
+    /// The value of [`ObjectReader::changes`] that these changes lead to.
+    pub revision: u64,
+    /// The changes are no longer known, so `objects` has all objects that exist, changed or not.
+    pub is_full_list: bool,
+    /// Each object once, in its newest state.
+    pub objects: Vec<ChangedObject>,
+}
+
+/// The newest state of one object.
+#[derive(Debug)]
+pub struct ChangedObject {
+    /// Empty for cluster-scoped kinds.
+    pub namespace: String,
+    pub name: String,
+    /// The revision of its last change.
+    pub revision: u64,
+    /// None if it was deleted.
+    pub json: Option<Bytes>,
+}
 
 /// What parts inside the API server may read without a request: the watch caches. They hold no Events.
 #[async_trait]
@@ -44,6 +68,9 @@ pub trait ObjectReader: Send + Sync + 'static {
 
     /// Another number after each change of any object of a built-in kind: what was computed from them is good while it stays.
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64>;
+
+    /// What changed since [`Self::changes`] was `revision`. Without a revision, the result is a full list.
+    fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects;
 
     /// Waits until the cache holds every write acknowledged before this call, then reads.
     async fn get_latest(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use api_client::ObjectReader;
+use api_client::{ChangedObjects, ObjectReader};
 use api_machinery::Status;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -109,6 +109,11 @@ impl ObjectReader for CacheReader {
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64> {
         let cache = self.cache(group, plural);
         cache.map_or_else(Arc::default, |cache| cache.changes())
+    }
+
+    fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects {
+        let cache = self.cache(group, plural);
+        cache.map_or_else(ChangedObjects::default, |cache| cache.changed_since(revision))
     }
 
     async fn get_latest(

@@ -18,6 +18,7 @@ use crate::endpoints::websocket::{Messages, WebSocketClient};
 use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::registry::Resource;
+use crate::storage::cache::ResumeError;
 use crate::storage::errors::from_store;
 use crate::storage::scope::ReadRevision;
 
@@ -40,15 +41,23 @@ pub(super) async fn run(
         .wait_until_fresh(&core.caches, ReadRevision::Any)
         .await?;
     let watch = match scope.read_revision {
-        ReadRevision::At(revision) => match cache.watch_after(revision, scope) {
-            Ok(watch) => watch,
-            // A watch that cannot start where it was asked to says so as its only event, as upstream's cache does.
-            Err(oldest) => {
-                let event = form.error(&Status::too_old_resource_version(revision, oldest));
-                let events = stream::once(ready(Ok(event)));
-                return response(cx, channel, Box::pin(events)).await;
+        ReadRevision::At(revision) => {
+            let resumed = match resource.view {
+                None => core.caches.watch_after(cache, revision, scope).await,
+                // The store has these objects as they were before a webhook converted them.
+                Some(_) => cache.watch_after(revision, scope).map_err(ResumeError::TooOld),
+            };
+            match resumed {
+                Ok(watch) => watch,
+                Err(ResumeError::Store(error)) => return Err(from_store(error)),
+                // A watch that cannot start where it was asked to says so as its only event, as upstream's cache does.
+                Err(ResumeError::TooOld(oldest)) => {
+                    let event = form.error(&Status::too_old_resource_version(revision, oldest));
+                    let events = stream::once(ready(Ok(event)));
+                    return response(cx, channel, Box::pin(events)).await;
+                }
             }
-        },
+        }
         read_revision => {
             resource
                 .wait_until_fresh(&core.caches, read_revision)

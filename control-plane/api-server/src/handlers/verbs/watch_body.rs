@@ -21,8 +21,9 @@ use crate::endpoints::{Context, JSON, render};
 use crate::handlers::Core;
 use crate::registry::Resource;
 use crate::storage::cache::{
-    CacheEvent, CachedObject, Caches, Change, EventType, Watch, event_line,
+    CacheEvent, CachedObject, Caches, Change, EventType, ResumeError, Watch, event_line,
 };
+use crate::storage::errors::from_store;
 
 /// How often an idle watch reports its revision, where bookmarks are allowed.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -322,7 +323,8 @@ impl WatchBody {
                 return Some(lines);
             }
         }
-        Some(self.form.bookmark(revision, false))
+        let is_current = !self.ended && !self.watch.is_replaying();
+        is_current.then(|| self.form.bookmark(revision, false))
     }
 }
 
@@ -336,7 +338,11 @@ impl Stream for WatchBody {
                 return Poll::Ready(Some(Ok(lines)));
             }
             if body.ended {
-                return Poll::Ready(None);
+                let status = body.watch.take_failure().map(|failure| match failure {
+                    ResumeError::TooOld(_) => Status::list_expired(),
+                    ResumeError::Store(error) => from_store(error),
+                });
+                return Poll::Ready(status.map(|status| Ok(body.form.error(&status))));
             }
             if let Poll::Ready(goes_on) = body.watch.poll_more(cx) {
                 body.ended = !goes_on;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use api_client::{ChangedObject, ChangedObjects};
 use parking_lot::{Mutex, RwLock};
 
 use super::CachedObject;
@@ -40,6 +41,8 @@ struct State {
     history: History,
     /// Revision of the newest change.
     changed: Revision,
+    /// Revision at which objects last got another form than the stored one.
+    renewed: Revision,
 }
 
 /// Objects that a list asked for.
@@ -70,6 +73,7 @@ impl KindCache {
             objects: Objects::new(layout),
             history: History::new(since),
             changed: since,
+            renewed: 0,
         };
         Self {
             prefix,
@@ -141,6 +145,36 @@ impl KindCache {
     /// The same, kept up to date.
     pub fn changes(&self) -> Arc<AtomicU64> {
         self.changes.clone()
+    }
+
+    /// The objects that changed since [`Self::changed`] was `revision`, or all objects if the history is too short.
+    pub fn changed_since(&self, revision: Option<Revision>) -> ChangedObjects {
+        let state = self.state.read();
+        let everything = Scope::everything();
+        let known = state.history.since()..=state.changed;
+        let since = revision.filter(|revision| known.contains(revision));
+        let newest: BTreeMap<&str, (Revision, Option<&Arc<CachedObject>>)> = match since {
+            Some(since) => (state.history.after(since))
+                .map(|event| (event.key(), (event.revision, event.current.as_ref())))
+                .collect(),
+            None => (state.objects.within(everything.keys()))
+                .map(|object| (&*object.key, (object.revision, Some(object))))
+                .collect(),
+        };
+        let objects = newest.into_iter().map(|(key, (revision, object))| {
+            let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+            ChangedObject {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                revision,
+                json: object.map(|object| object.json().into_owned()),
+            }
+        });
+        ChangedObjects {
+            revision: state.changed,
+            is_full_list: since.is_none(),
+            objects: objects.collect(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -261,6 +295,7 @@ impl KindCache {
             objects,
             history: History::new(revision),
             changed: revision,
+            renewed: state.renewed,
         };
         self.changes.store(revision, Ordering::Release);
         self.watchers.lock().close();
@@ -285,6 +320,12 @@ impl KindCache {
         }
         let since = self.exact(&state);
         state.history = History::new(since);
+        state.renewed = since;
+    }
+
+    /// The revision of the last [`Self::renew`]. A client that has listed before it must list again.
+    pub(super) fn renewed(&self) -> Revision {
+        self.state.read().renewed
     }
 
     /// Forgets changes up to `revision`.

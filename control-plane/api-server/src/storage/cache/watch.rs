@@ -2,16 +2,18 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+
+use futures::StreamExt;
 
 use super::CachedObject;
 use super::event::{CacheEvent, EventType};
+use super::replay::{Batches, ResumeError};
 use super::watcher::{Watcher, WatcherEvents};
 use crate::storage::scope::Scope;
 use crate::storage::store::Revision;
 
 /// A running watch. Dropping it ends it.
-#[derive(Debug)]
 pub(crate) struct Watch {
     scope: Arc<Scope>,
     pub(super) existing: std::vec::IntoIter<Arc<CachedObject>>,
@@ -19,6 +21,10 @@ pub(crate) struct Watch {
     pub(super) complete: Option<Revision>,
     watcher: Watcher,
     events: VecDeque<Arc<CacheEvent>>,
+    /// Changes from the store, which come before those of the watcher.
+    replay: Option<Batches>,
+    /// Why the replay has failed, until that is reported.
+    failure: Option<ResumeError>,
 }
 
 /// What a watch sends.
@@ -53,7 +59,28 @@ impl Watch {
             complete: None,
             watcher,
             events: VecDeque::new(),
+            replay: None,
+            failure: None,
         }
+    }
+
+    /// The watcher gets the changes after this revision.
+    pub(super) fn start(&self) -> Revision {
+        self.watcher.start()
+    }
+
+    pub(super) fn replay_first(&mut self, first: VecDeque<Arc<CacheEvent>>, rest: Batches) {
+        (self.events, self.replay) = (first, Some(rest));
+    }
+
+    /// While this holds, the watch is behind the cache even if nothing waits to be sent.
+    pub fn is_replaying(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    /// Why the watch was cut off, if the client cannot simply resume.
+    pub fn take_failure(&mut self) -> Option<ResumeError> {
+        self.failure.take()
     }
 
     /// Lets the watch fall much further behind before it is cut off: for informers in this process, which would start over.
@@ -81,6 +108,19 @@ impl Watch {
 
     /// Waits until there is more to be sent, once nothing is left. `false`: the watch was cut off.
     pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        if let Some(replay) = &mut self.replay {
+            match ready!(replay.poll_next_unpin(cx)) {
+                Some(Ok(events)) => {
+                    self.events.extend(events);
+                    return Poll::Ready(true);
+                }
+                Some(Err(error)) => {
+                    self.failure = Some(error);
+                    return Poll::Ready(false);
+                }
+                None => self.replay = None,
+            }
+        }
         self.watcher.poll(cx).map(|events| match events {
             WatcherEvents::Events(events) => {
                 match self.events.is_empty() {

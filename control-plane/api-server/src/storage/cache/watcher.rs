@@ -64,6 +64,11 @@ pub(crate) enum WatcherEvents {
 }
 
 impl Watcher {
+    /// It gets the changes after this revision.
+    pub fn start(&self) -> Revision {
+        self.0.start
+    }
+
     pub fn allow_lag(&self) {
         self.0.queue.lock().may_lag = true;
     }
