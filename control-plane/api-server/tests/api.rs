@@ -24,10 +24,14 @@ mod scopes;
 mod server;
 #[path = "api/shutdown.rs"]
 mod shutdown;
+#[path = "api/stale_writes.rs"]
+mod stale_writes;
 #[path = "api/stored.rs"]
 mod stored;
 #[path = "api/versions.rs"]
 mod versions;
+#[path = "api/watch_resume.rs"]
+mod watch_resume;
 #[path = "api/webhooks.rs"]
 mod webhooks;
 

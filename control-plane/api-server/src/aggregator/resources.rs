@@ -1,5 +1,7 @@
 //! What another server lists at `/apis/GROUP/VERSION`, in the form of aggregated discovery.
 
+use std::collections::BTreeSet;
+
 use api_machinery::ObjectExt;
 use serde_json::{Map, Value, json};
 
@@ -9,7 +11,19 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         .list(&["resources"])
         .iter()
         .partition(|resource| resource.text(&["name"]).contains('/'));
+    // Some APIs list only subresources. Their parent gets an entry without kind and verbs, which clients do not show.
+    let mut parents: Vec<Value> = Vec::new();
+    let mut known: BTreeSet<&str> = resources.iter().map(|resource| resource.text(&["name"])).collect();
+    for part in &subresources {
+        let (parent, _) = part.text(&["name"]).split_once('/').unwrap_or_default();
+        if known.insert(parent) {
+            parents.push(json!({"name": parent, "namespaced": part["namespaced"]}));
+        }
+    }
     let response_kind = |resource: &Value| {
+        if resource.text(&["kind"]).is_empty() {
+            return json!({"group": "", "version": "", "kind": ""});
+        }
         let or = |field: &str, default: &str| match resource.text(&[field]) {
             "" => default.to_owned(),
             text => text.to_owned(),
@@ -24,7 +38,7 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         });
         parts.collect()
     };
-    let whole = |resource: &&Value| {
+    let whole = |resource: &Value| {
         let plural = resource.text(&["name"]);
         let scope = match resource.flag(&["namespaced"]) {
             true => "Namespaced",
@@ -46,7 +60,7 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         put("subresources", of(plural).into());
         Value::Object(entry)
     };
-    resources.iter().map(whole).collect()
+    resources.iter().copied().chain(&parents).map(whole).collect()
 }
 
 #[cfg(test)]
@@ -73,5 +87,16 @@ mod tests {
              "singularResource": "fischer", "verbs": ["get"]},
         ]);
         assert_eq!(json!(aggregated("wardle.example.com", "v1", &list)), expect);
+    }
+
+    #[test]
+    fn subresources_without_a_parent_get_an_empty_one() {
+        let part = |name: &str| json!({"name": name, "namespaced": true, "kind": "List", "verbs": ["get"]});
+        let found = aggregated("g", "v1", &json!({"resources": [part("pods/a"), part("pods/b")]}));
+        let kind = json!({"group": "g", "version": "v1", "kind": "List"});
+        let parts = ["a", "b"].map(|name| json!({"subresource": name, "responseKind": kind, "verbs": ["get"]}));
+        let expect = json!([{"resource": "pods", "responseKind": {"group": "", "version": "", "kind": ""},
+            "scope": "Namespaced", "singularResource": "", "subresources": parts}]);
+        assert_eq!(json!(found), expect);
     }
 }

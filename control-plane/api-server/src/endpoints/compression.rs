@@ -19,9 +19,11 @@ pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
         .get(ACCEPT_ENCODING)
         .and_then(|v| v.to_str().ok())
         .unwrap_or_default();
-    accepted
-        .split(',')
-        .any(|coding| coding.split(';').next().is_some_and(|c| c.trim() == "gzip"))
+    accepted.split(',').any(|coding| {
+        let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
+        let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
+        name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
+    })
 }
 
 /// Compresses a response that is large enough, piece by piece as it is sent.
@@ -49,4 +51,23 @@ pub(crate) fn compress(response: &mut Response) {
     response
         .headers
         .insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weight_of_zero_declines_gzip() {
+        for (header, expected) in [
+            ("gzip", true),
+            ("deflate, gzip;q=0.5", true),
+            ("gzip;q=0, identity", false),
+            ("gzip; q=0.000", false),
+            ("identity", false),
+        ] {
+            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
+            assert_eq!(is_accepted(&headers), expected, "{header}");
+        }
+    }
 }

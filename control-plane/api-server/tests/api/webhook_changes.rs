@@ -139,3 +139,20 @@ async fn who_requests_a_certificate_is_not_for_webhooks_to_say() {
     let made = cluster.post(path, &object).await;
     assert_eq!(made["spec"]["username"], "admin");
 }
+
+#[tokio::test]
+async fn a_webhook_can_turn_an_eviction_into_a_dry_run() {
+    let cluster = Cluster::start().await;
+    cluster.post(PODS, &pod("p")).await;
+    let dry_run = json!([{"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}]);
+    let server = HookServer::start(move |_| patched(&dry_run)).await;
+    let mut webhook = server.webhook("drain.example.com", &["/pods"]);
+    webhook["rules"][0]["resources"] = json!(["pods/eviction"]);
+    configure(&cluster, "mutating", "c", vec![webhook]).await;
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    cluster.post(&format!("{PODS}/p/eviction"), &eviction).await;
+    assert_eq!(server.take().len(), 1);
+    let path = format!("{PODS}/p");
+    let stays = cluster.ask(Verb::Get, &path, MERGE, &Value::Null).await;
+    assert_eq!(stays.expect("the pod stays")["metadata"]["deletionTimestamp"], Value::Null);
+}

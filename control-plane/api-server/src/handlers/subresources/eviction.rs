@@ -45,27 +45,27 @@ pub(super) async fn run(
     }
     decoding::check_kind(&mut eviction, &EXPECTED)?;
     virtual_resources::typed(&EXPECTED, &mut eviction)?;
+    // Bad input is rejected before any webhook is called.
+    let dry_run = dry_run | options_of(cx, &eviction)?.dry_run;
+    let (operation, eviction) = (Operation::Create, Some(eviction));
+    let mut attributes = admission_chain::attributes(cx, resource, operation, eviction, None, dry_run);
+    core.admit(&mut attributes).await?;
+    // A webhook may have changed the options, for example to a dry run because it drains the pod itself.
+    let mut options = options_of(cx, attributes.object.as_ref().unwrap_or(&Value::Null))?;
+    options.dry_run |= dry_run;
+    core.validate(&attributes).await?;
+    evict(core, cx, resource, &options).await?;
+    let done = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    render::value(cx, StatusCode::CREATED, &done)
+}
+
+fn options_of(cx: &Context, eviction: &Value) -> Result<DeleteOptions, Status> {
     if eviction.name() != cx.info.name {
         return Err(Status::bad_request(
             "name in URL does not match name in Eviction object",
         ));
     }
-    let mut options =
-        crate::endpoints::options::delete_options(eviction.field(&["deleteOptions"]), &cx.query)?;
-    options.dry_run |= dry_run;
-    let operation = Operation::Create;
-    let mut attributes = admission_chain::attributes(
-        cx,
-        resource,
-        operation,
-        Some(eviction),
-        None,
-        options.dry_run,
-    );
-    core.admit_and_validate(&mut attributes).await?;
-    evict(core, cx, resource, &options).await?;
-    let done = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    render::value(cx, StatusCode::CREATED, &done)
+    crate::endpoints::options::delete_options(eviction.field(&["deleteOptions"]), &cx.query)
 }
 
 async fn evict(

@@ -90,6 +90,7 @@ pub(super) async fn apply_object(
     let update = || update_object(core, cx, resource, path, Change::Apply(&change), dry_run);
     let create = || async {
         let object = merged(None, &Conversions::default())?;
+        check_no_uid(resource, &object)?;
         super::create::create_applied(core, cx, resource, object, dry_run).await
     };
     let outcome = match cx.info.subresource.is_empty() {
@@ -98,4 +99,16 @@ pub(super) async fn apply_object(
     };
     decoding::report(cx, validation, &found.lock(), &expected)?;
     Ok(outcome)
+}
+
+/// A configuration with a uid is meant for an object that has been deleted, and must not bring it back.
+fn check_no_uid(resource: &Resource, object: &Value) -> Result<(), Status> {
+    let (kind, uid) = (&resource.kind, object.uid());
+    if uid.is_empty() {
+        return Ok(());
+    }
+    let why = format!(
+        "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+    );
+    Err(Status::conflict(&kind.group, &kind.plural, object.name(), why))
 }

@@ -119,6 +119,8 @@ pub(crate) async fn replace_object(
     }
     let create = || async {
         let mut object = object()?;
+        // A stale copy must not bring back an object that was deleted.
+        check_uid(resource, &object, "")?;
         object.remove_field(&["metadata", "resourceVersion"]);
         super::create::create_object(core, cx, resource, object, dry_run).await
     };
@@ -281,7 +283,15 @@ async fn attempt_update(
         }
     };
     if delete_steps::is_finished(resource, &object, &old) {
-        return delete_steps::finish(core, cx, resource, current, &old, dry_run).await;
+        let outcome = delete_steps::finish(core, cx, resource, current, &old, dry_run).await?;
+        if !matches!(outcome, Outcome::Done(_)) {
+            return Ok(outcome);
+        }
+        // The response shows the object as the request has left it, although that was never stored.
+        object.remove_field(&["metadata", "resourceVersion"]);
+        let value = unparsed.encode(resource, &mut object).await?;
+        let json = write_dry(&value, current.revision)?;
+        return Ok(Outcome::Done(resource.shown(json).await?));
     }
     let mut extra_ops = allocation::plan(core, resource, Some(&old), Some(&mut object), attempt)?;
     core.add_extra_ops(&mut extra_ops, &settled)?;
@@ -434,21 +444,19 @@ pub(super) fn write_dry(value: &[u8], revision: u64) -> Result<Bytes, Status> {
         .ok_or_else(|| Status::internal_error("the object has no metadata"))
 }
 
+/// The uid of a written object is a precondition. `current` is empty if there is no object.
+fn check_uid(resource: &Resource, object: &Value, current: &str) -> Result<(), Status> {
+    let (kind, name) = (&resource.kind, object.name());
+    match object.uid() {
+        uid if uid.is_empty() || uid == current => Ok(()),
+        uid => Err(Status::precondition_failed(&kind.group, &kind.plural, name, "UID", uid, current)),
+    }
+}
+
 /// A stale resourceVersion or another uid is a conflict; none at all means whatever is there, where the kind allows it.
 fn check_versions(resource: &Resource, object: &mut Value, old: &Value) -> Result<(), Status> {
     let name = old.name().to_owned();
-    let uid = object.uid();
-    if !uid.is_empty() && uid != old.uid() {
-        let kind = &resource.kind;
-        return Err(Status::precondition_failed(
-            &kind.group,
-            &kind.plural,
-            &name,
-            "UID",
-            uid,
-            old.uid(),
-        ));
-    }
+    check_uid(resource, object, old.uid())?;
     match object.resource_version() {
         "" | "0" if resource.strategy_options.updates_unconditionally => {
             object.set(&["metadata", "resourceVersion"], old.resource_version());
