@@ -5,11 +5,8 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls::RootCertStore;
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
+use tls_verify::{TrustedCas, Usage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PkiError;
@@ -44,13 +41,13 @@ pub enum PeerCertificate {
 pub struct ClientTrust {
     /// Replaced when the CA is changed.
     client: Arc<ArcSwap<Trusted>>,
-    front_proxy: Arc<dyn ClientCertVerifier>,
+    front_proxy: Arc<TrustedCas>,
 }
 
 /// What is trusted from one change to the next.
 struct Trusted {
     generation: u64,
-    verifier: Arc<dyn ClientCertVerifier>,
+    verifier: Arc<TrustedCas>,
 }
 
 impl ClientTrust {
@@ -92,29 +89,26 @@ impl ClientTrust {
         };
         if self
             .front_proxy
-            .verify_client_cert(leaf, intermediates, now)
+            .verify(leaf, intermediates, Usage::Client, now)
             .is_ok()
         {
             return PeerCertificate::FrontProxy(Arc::new(certificate));
         }
         let client = self.client.load();
         let verifier = &client.verifier;
-        match verifier.verify_client_cert(leaf, intermediates, now) {
-            Ok(_) => PeerCertificate::Client(Arc::new(certificate)),
+        match verifier.verify(leaf, intermediates, Usage::Client, now) {
+            Ok(()) => PeerCertificate::Client(Arc::new(certificate)),
             Err(error) => PeerCertificate::Untrusted(error.to_string()),
         }
     }
 }
 
-fn verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
-    let mut roots = RootCertStore::empty();
-    for ca in cas {
-        roots.add(ca.clone().into_owned())?;
+fn verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<TrustedCas>, PkiError> {
+    let cas = TrustedCas::new(cas.iter().cloned()).at_any_time();
+    match cas.is_empty() {
+        true => Err(rustls::Error::General("no CA certificate can be parsed".into()).into()),
+        false => Ok(Arc::new(cas)),
     }
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|e| PkiError::Tls(rustls::Error::General(e.to_string())))
 }
 
 fn describe(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
@@ -124,7 +118,7 @@ fn describe(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
     Some(ClientCertificate {
         common_name: subject
             .iter_common_name()
-            .next()
+            .last()
             .and_then(|n| n.as_str().ok())
             .unwrap_or_default()
             .to_owned(),

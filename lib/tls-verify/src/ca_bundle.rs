@@ -3,15 +3,15 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::client::verify_server_name;
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 
-use crate::ca_leaf::CaLeaf;
+use crate::chain::{TrustedCas, Usage};
+use crate::normalized::{CERTIFICATE_POLICIES, Normalized, with_parsable_key};
 
 /// There is no CA to verify by. The texts are Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,14 +23,12 @@ pub enum CaBundleError {
 }
 
 /// The system's CAs.
-static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+static SYSTEM: LazyLock<Arc<TrustedCas>> = LazyLock::new(|| {
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
         tracing::warn!(%error, "failed to read some of the system's CA certificates");
     }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    Arc::new(roots)
+    Arc::new(TrustedCas::new(found.certs))
 });
 
 /// Accepts the certificates that the CAs of a bundle have signed.
@@ -39,10 +37,8 @@ static SYSTEM: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 /// self-signed certificate, and Go's clients take it.
 #[derive(Debug)]
 pub struct CaVerifier {
-    chain: Arc<WebPkiServerVerifier>,
-    certificates: Vec<CertificateDer<'static>>,
-    roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
+    cas: Arc<TrustedCas>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl CaVerifier {
@@ -51,45 +47,18 @@ impl CaVerifier {
     /// # Errors
     /// If there is no usable CA certificate.
     pub fn new(bundle: &[u8]) -> Result<Self, CaBundleError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(bundle).flatten().collect();
-        let roots = match bundle.is_empty() {
-            true => SYSTEM.clone(),
+        let (cas, if_empty) = match bundle.is_empty() {
+            true => (SYSTEM.clone(), CaBundleError::NoSystemRoots),
             false => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(certificates.iter().cloned());
-                Arc::new(roots)
+                let certificates = CertificateDer::pem_slice_iter(bundle).flatten();
+                (Arc::new(TrustedCas::new(certificates)), CaBundleError::NoCertificate)
             }
         };
-        let chain =
-            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let chain = chain.map_err(|_| match bundle.is_empty() {
-            true => CaBundleError::NoSystemRoots,
-            false => CaBundleError::NoCertificate,
-        })?;
-        Ok(Self {
-            chain,
-            certificates,
-            roots,
-            provider,
-        })
-    }
-
-    /// Whether it is one of the bundle itself, for that name and now.
-    fn is_in_bundle(
-        &self,
-        certificate: &CertificateDer<'_>,
-        name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> bool {
-        let fits = || {
-            let parsed = ParsedCertificate::try_from(certificate).ok()?;
-            verify_server_name(&parsed, name).ok()?;
-            let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-            let now = ASN1Time::from_timestamp(i64::try_from(now.as_secs()).ok()?).ok()?;
-            parsed.validity().is_valid_at(now).then_some(())
-        };
-        self.certificates.iter().any(|own| own == certificate) && fits().is_some()
+        if cas.is_empty() {
+            return Err(if_empty);
+        }
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+        Ok(Self { cas, algorithms })
     }
 }
 
@@ -99,28 +68,14 @@ impl ServerCertVerifier for CaVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.chain.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
-        match verified {
-            Err(_) if self.is_in_bundle(end_entity, server_name, now) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            Err(error) => {
-                let leaf = CaLeaf::of(end_entity).ok_or(error)?;
-                let algorithms = self.provider.signature_verification_algorithms.all;
-                leaf.verify(&self.roots, intermediates, server_name, now, algorithms)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
+        self.cas.verify(end_entity, intermediates, Usage::Server, now)?;
+        let leaf = Normalized::new(end_entity, &[CERTIFICATE_POLICIES]);
+        let leaf = leaf.ok_or(CertificateError::BadEncoding)?;
+        verify_server_name(&ParsedCertificate::try_from(&leaf.copy)?, server_name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -129,8 +84,7 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chain
-            .verify_tls12_signature(message, certificate, signature)
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -139,12 +93,11 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chain
-            .verify_tls13_signature(message, certificate, signature)
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

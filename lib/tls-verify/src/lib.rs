@@ -1,12 +1,14 @@
 //! tls-verify: every custom certificate verifier for rustls, so that what skips or widens verification is reviewed in one place.
 
 mod ca_bundle;
-mod ca_leaf;
+mod chain;
+mod normalized;
 mod reloadable;
 mod request_client_cert;
 mod skip_verify;
 
 pub use ca_bundle::{CaBundleError, CaVerifier};
+pub use chain::{TrustedCas, Usage};
 pub use reloadable::ReloadableCaVerifier;
 pub use request_client_cert::RequestClientCert;
 pub use skip_verify::SkipVerify;

@@ -11,6 +11,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::normalized::with_parsable_key;
+
 /// Accepts no client certificate, or any whose key the peer has. The server must verify the chain before it trusts the subject.
 #[derive(Debug)]
 pub struct RequestClientCert {
@@ -50,7 +52,7 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -59,7 +61,7 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -9,6 +9,8 @@ use rustls::crypto::{
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
+use crate::normalized::with_parsable_key;
+
 /// Accepts any server certificate.
 #[derive(Debug)]
 pub struct SkipVerify {
@@ -25,7 +27,7 @@ impl SkipVerify {
         }
     }
 
-    /// Does not even parse the certificate: servers use some that rustls cannot (version 1, unknown extensions), and a key that
+    /// Does not even parse the certificate: servers use some that rustls cannot (unknown critical extensions, short keys), and a key that
     /// is not verified proves nothing.
     pub fn certificate_and_signature() -> Self {
         Self {
@@ -66,7 +68,7 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -78,7 +80,7 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,0 +1,128 @@
+//! Copies of certificates in a form that webpki accepts where Go accepts the original.
+//!
+//! A copy has version 3, and lacks the extensions that Go treats differently. webpki makes every other check on the copy (path,
+//! validity, name constraints), and the issuer's signature is verified over the original.
+
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_parser::asn1_rs::{Any, FromDer};
+
+const SEQUENCE: u8 = 0x30;
+/// The tags of two fields of a `TBSCertificate`.
+const VERSION: u8 = 0xa0;
+const EXTENSIONS: u8 = 0xa3;
+const VERSION_3: &[u8] = &[VERSION, 3, 0x02, 1, 2];
+
+/// The last arc of an extension's OID below 2.5.29.
+pub(super) type ExtensionId = u8;
+pub(super) const BASIC_CONSTRAINTS: ExtensionId = 19;
+pub(super) const CERTIFICATE_POLICIES: ExtensionId = 32;
+pub(super) const EXTENDED_KEY_USAGE: ExtensionId = 37;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Normalized<'a> {
+    pub(super) copy: CertificateDer<'static>,
+    /// The part that the issuer has signed, and what stands for it in the copy.
+    signed: &'a [u8],
+    signed_copy: Vec<u8>,
+}
+
+/// The encodings of the values inside a constructed value.
+fn members(der: &[u8]) -> Option<Vec<&[u8]>> {
+    let ([], outer) = Any::from_der(der).ok()? else {
+        return None;
+    };
+    let (mut rest, mut members) = (outer.data, Vec::new());
+    while !rest.is_empty() {
+        let (behind, _) = Any::from_der(rest).ok()?;
+        members.push(&rest[..rest.len() - behind.len()]);
+        rest = behind;
+    }
+    Some(members)
+}
+
+fn encode(tag: u8, members: &[&[u8]]) -> Vec<u8> {
+    let content = members.concat();
+    let length = content.len().to_be_bytes();
+    let length = match content.len() {
+        0..0x80 => vec![length[length.len() - 1]],
+        long => {
+            let digits = &length[long.leading_zeros() as usize / 8..];
+            [&[0x80 | digits.len() as u8], digits].concat()
+        }
+    };
+    [&[tag], &length[..], &content].concat()
+}
+
+impl<'a> Normalized<'a> {
+    /// None for what is no certificate.
+    pub(super) fn new(original: &'a [u8], without: &[ExtensionId]) -> Option<Self> {
+        let [signed, algorithm, signature] = members(original)?[..] else {
+            return None;
+        };
+        if original[0] != SEQUENCE {
+            return None;
+        }
+        let mut fields = members(signed)?;
+        let extensions = fields.pop_if(|field| field[0] == EXTENSIONS);
+        if fields.first()?[0] != VERSION && extensions.is_none() {
+            fields.insert(0, VERSION_3);
+        }
+        let mut kept = match extensions {
+            Some(extensions) => members(members(extensions)?.first()?)?,
+            None => Vec::new(),
+        };
+        kept.retain(|extension| {
+            let oid = members(extension).and_then(|parts| parts.first().copied());
+            !matches!(oid, Some([0x06, 3, 0x55, 0x1d, id]) if without.contains(id))
+        });
+        let extensions = encode(EXTENSIONS, &[&encode(SEQUENCE, &kept)]);
+        if !kept.is_empty() {
+            fields.push(&extensions);
+        }
+        let signed_copy = encode(SEQUENCE, &fields);
+        Some(Self {
+            copy: encode(SEQUENCE, &[&signed_copy, algorithm, signature]).into(),
+            signed,
+            signed_copy,
+        })
+    }
+}
+
+/// For the signature of a handshake, which needs only the key.
+pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
+    let all = Vec::from_iter(0..=ExtensionId::MAX);
+    let normalized = Normalized::new(certificate, &all);
+    normalized.map_or_else(|| CertificateDer::from(&certificate[..]), |normalized| normalized.copy)
+}
+
+/// Asked about a copy, it verifies the original.
+#[derive(Debug)]
+pub(super) struct OverOriginals<'a> {
+    pub(super) algorithm: &'static dyn SignatureVerificationAlgorithm,
+    pub(super) certificates: &'a [Normalized<'a>],
+}
+
+impl SignatureVerificationAlgorithm for OverOriginals<'_> {
+    fn verify_signature(
+        &self,
+        key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        let mut certificates = self.certificates.iter();
+        let certificate = certificates.find(|certificate| certificate.signed_copy == message);
+        self.algorithm
+            .verify_signature(key, certificate.ok_or(InvalidSignature)?.signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
