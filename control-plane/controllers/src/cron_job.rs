@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 
-use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
+use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
 use due::{Due, SkipReason};
@@ -31,7 +31,14 @@ const SKEW: Duration = Duration::from_millis(100);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let cron_jobs = context.informer::<CronJob>();
     let jobs = context.informer::<Job>();
-    enqueue_on_change(&cron_jobs, queue);
+    let (keys, clock) = (queue.clone(), context.clock.clone());
+    cron_jobs.on_change(move |change| {
+        let key = ObjectKey::of(change.object().as_ref());
+        match first_run_of_new_schedule(change, clock()) {
+            Some(next) => keys.add_after(key, until(clock(), next) + SKEW),
+            None => keys.add(key),
+        }
+    });
     let (owners, keys) = (cron_jobs.clone(), queue.clone());
     jobs.on_change(move |change| {
         let job = change.object();
@@ -49,6 +56,18 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         cron_jobs,
         jobs,
     })
+}
+
+/// A new schedule is first looked at when it is next due. Otherwise the edit would start a job for a time in the past.
+fn first_run_of_new_schedule(change: &Change<CronJob>, now: Timestamp) -> Option<Timestamp> {
+    let Change::Applied { old: Some(old), new } = change else {
+        return None;
+    };
+    if (&old.spec.schedule, &old.spec.time_zone) == (&new.spec.schedule, &new.spec.time_zone) {
+        return None;
+    }
+    let zone = new.spec.time_zone.as_deref().map_or(Ok(TimeZone::UTC), TimeZone::get);
+    Schedule::parse(&new.spec.schedule, zone.ok()?).ok()?.after(now)
 }
 
 struct CronJobController {
@@ -79,13 +98,14 @@ impl Controller for CronJobController {
                 live => cron_job = live?,
             }
         }
-        self.clean_up_history(&cron_job, &jobs).await?;
+        // A finished job that cannot be deleted must not keep new ones from starting.
+        let cleaned = self.clean_up_history(&cron_job, &jobs).await;
         self.sync_active(&mut cron_job, &jobs).await?;
-        let result = self.start_due(key, &mut cron_job, &jobs).await;
+        let result = self.start_due(key, &mut cron_job).await;
         if cron_job.status != cached.status {
             self.context.client.update_status(&cron_job).await?;
         }
-        result
+        result.and(cleaned)
     }
 }
 
@@ -120,7 +140,7 @@ impl CronJobController {
                 self.event(&before, EventType::Warning, "UnexpectedJob", message);
             }
             let end = due::end_of(job).filter(|_| is_active(&before, job));
-            let Some((kind, at)) = end else {
+            let Some((kind, _)) = end else {
                 continue;
             };
             status
@@ -129,10 +149,9 @@ impl CronJobController {
                 .retain(|r| r.uid.as_deref() != Some(job.uid()));
             let message = format!("Saw completed job: {}, condition: {kind}", job.name());
             self.event(&before, EventType::Normal, "SawCompletedJob", message);
-            if kind == "Complete" && status.last_successful_time.as_ref().map(|t| t.0) < at {
-                status.last_successful_time = at.map(Time);
-            }
         }
+        let known = status.last_successful_time.as_ref().map(|time| time.0);
+        status.last_successful_time = known.max(due::last_success(jobs)).map(Time);
         let vanished: Vec<_> = status.active.iter().flatten().cloned().collect();
         for reference in vanished {
             let (uid, name) = (
@@ -172,7 +191,6 @@ impl CronJobController {
         &self,
         key: &ObjectKey,
         cron_job: &mut CronJob,
-        jobs: &[Arc<Job>],
     ) -> Outcome {
         let spec = cron_job.spec.clone();
         if cron_job.is_deleting() || spec.suspend == Some(true) {
@@ -197,7 +215,7 @@ impl CronJobController {
             Due::Skipped(skip_reason) => self.record_skip(cron_job, skip_reason),
             Due::Start { at, replace } => {
                 if *replace {
-                    self.delete_active(cron_job, jobs).await?;
+                    self.delete_active(cron_job).await?;
                 }
                 self.create(cron_job, *at, &schedule).await?;
             }
@@ -227,6 +245,14 @@ impl CronJobController {
                 }
             },
         };
+        if spec.schedule.contains("TZ") {
+            let message = format!(
+                "CRON_TZ or TZ used in schedule {} is not officially supported, see \
+                 https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
+                go_quote(&spec.schedule)
+            );
+            self.event(cron_job, EventType::Warning, "UnsupportedSchedule", message);
+        }
         Schedule::parse(&spec.schedule, zone)
             .inspect_err(|error| {
                 let message = format!(
@@ -283,19 +309,18 @@ impl CronJobController {
         }
     }
 
-    async fn delete_active(&self, cron_job: &mut CronJob, jobs: &[Arc<Job>]) -> Outcome {
+    async fn delete_active(&self, cron_job: &mut CronJob) -> Outcome {
         let active = cron_job
             .status
             .as_ref()
             .and_then(|s| s.active.clone())
             .unwrap_or_default();
         for reference in active {
-            if let Some(job) = jobs
-                .iter()
-                .find(|job| Some(job.uid()) == reference.uid.as_deref())
-            {
-                self.delete(cron_job, job).await?;
-            }
+            // By its reference: the informer may not have seen the job yet.
+            let mut job = Job::default();
+            job.metadata.namespace.clone_from(&cron_job.metadata.namespace);
+            (job.metadata.name, job.metadata.uid) = (reference.name, reference.uid);
+            self.delete(cron_job, &job).await?;
         }
         cron_job.status.get_or_insert_default().active = None;
         Ok(())
@@ -341,9 +366,32 @@ impl CronJobController {
     }
 
     async fn clean_up_history(&self, cron_job: &CronJob, jobs: &[Arc<Job>]) -> Outcome {
+        let mut outcome = Ok(());
         for job in due::surplus_history(cron_job, jobs) {
-            self.delete(cron_job, &job).await?;
+            outcome = outcome.and(self.delete(cron_job, &job).await);
         }
-        Ok(())
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_changed_schedule_waits_for_its_next_time() {
+        let with = |schedule: &str| {
+            let cron_job = json!({"spec": {"schedule": schedule, "jobTemplate": {}}});
+            Arc::new(serde_json::from_value::<CronJob>(cron_job).expect("a cron job"))
+        };
+        let first_run = |old: Option<&str>, new| {
+            let change = Change::Applied { old: old.map(with), new: with(new) };
+            first_run_of_new_schedule(&change, Timestamp::UNIX_EPOCH).map(|at| at.as_second())
+        };
+        assert_eq!(first_run(Some("0 3 * * *"), "0 5 * * *"), Some(5 * 3600));
+        assert_eq!(first_run(Some("0 5 * * *"), "0 5 * * *"), None);
+        assert_eq!(first_run(None, "0 5 * * *"), None);
     }
 }

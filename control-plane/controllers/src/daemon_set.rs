@@ -30,9 +30,7 @@ use crate::support::{
     owner_reference, pod_from_template, route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, target_node};
-use plan::{NodePods, Plan};
-
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let sets = context.informer::<DaemonSet>();
@@ -84,7 +82,8 @@ struct DaemonSetController {
     revisions: Informer<ControllerRevision>,
     expectations: Arc<Expectations>,
     pod_control: PodControl,
-    failed_pods: Backoff<(String, String)>,
+    /// By the uid and generation of the set, and the node. A corrected set does not wait for the failures of before.
+    failed_pods: Backoff<(String, i64, String)>,
 }
 
 #[async_trait]
@@ -115,23 +114,31 @@ impl Controller for DaemonSetController {
         .await?;
         let current = self.current_revision(&set, &history).await?;
         let hash = revision_hash(&current).to_owned();
-        if self.expectations.satisfied(key) {
-            let by_node = self.pods_by_node(&set, &selector).await?;
-            self.manage(key, &set, &by_node, &hash).await?;
-        }
-        if self.expectations.satisfied(key) && update::is_rolling(&set) {
-            let by_node = self.pods_by_node(&set, &selector).await?;
-            let plan = update::plan(&set, &by_node, &hash, self.context.now())?;
-            self.carry_out(key, &set, plan, &hash).await?;
-        }
-        let by_node = self.pods_by_node(&set, &selector).await?;
-        self.clean_up_history(&set, &history, &current, &by_node)
-            .await?;
-        self.report(key, &set, &by_node, &hash).await
+        let acts = self.expectations.satisfied(key);
+        let acted = match acts {
+            true => self.update_pods(key, &set, &selector, &hash).await,
+            false => Ok(()),
+        };
+        // The status is written even if pods could not be made, for example under a quota.
+        let pods = self.pods(&set, &selector).await?;
+        let reported = self.report(key, &set, &self.by_node(&set, &pods), &hash, acts).await;
+        acted.and(reported)?;
+        self.clean_up_history(&set, &history, &current, &pods).await
     }
 }
 
 impl DaemonSetController {
+    async fn update_pods(&self, key: &ObjectKey, set: &DaemonSet, selector: &Selector, hash: &str) -> Outcome {
+        let by_node = self.by_node(set, &self.pods(set, selector).await?);
+        self.manage(key, set, &by_node, hash).await?;
+        if self.expectations.satisfied(key) && update::is_rolling(set) {
+            let by_node = self.by_node(set, &self.pods(set, selector).await?);
+            let plan = update::plan(set, &by_node, hash, self.context.now())?;
+            self.carry_out(key, set, plan, hash).await?;
+        }
+        Ok(())
+    }
+
     async fn current_revision(
         &self,
         set: &DaemonSet,
@@ -167,14 +174,13 @@ impl DaemonSetController {
         }
     }
 
-    /// The set's pods by the node that they are on or meant for, and every node with its verdict.
-    async fn pods_by_node(
-        &self,
-        set: &DaemonSet,
-        selector: &Selector,
-    ) -> Outcome<BTreeMap<String, NodePods>> {
+    async fn pods(&self, set: &DaemonSet, selector: &Selector) -> Outcome<Vec<Arc<Pod>>> {
         let candidates = owned_and_orphans(&self.pods, set, selector);
-        let pods = claim_objects(&self.context.client, set, selector, candidates, None).await?;
+        claim_objects(&self.context.client, set, selector, candidates, None).await
+    }
+
+    /// The set's pods by the node that they are on or meant for, and every node with its verdict.
+    fn by_node(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> BTreeMap<String, NodePods> {
         let mut by_node: BTreeMap<String, NodePods> = BTreeMap::new();
         for node in self.nodes.list() {
             let entry = NodePods {
@@ -183,13 +189,13 @@ impl DaemonSetController {
             };
             by_node.insert(node.name().to_owned(), entry);
         }
-        for pod in pods {
-            let Some(name) = target_node(&pod) else {
+        for pod in pods.iter().filter(|pod| plan::counts(pod)) {
+            let Some(name) = target_node(pod) else {
                 continue;
             };
-            by_node.entry(name.to_owned()).or_default().pods.push(pod);
+            by_node.entry(name.to_owned()).or_default().pods.push(pod.clone());
         }
-        Ok(by_node)
+        by_node
     }
 
     async fn manage(
@@ -199,28 +205,23 @@ impl DaemonSetController {
         by_node: &BTreeMap<String, NodePods>,
         hash: &str,
     ) -> Outcome {
-        let mut plan = plan::plan(by_node, update::allows_surge(set), hash);
+        let mut plan = plan::plan(set, by_node, hash, self.context.now());
         for (node, pod) in std::mem::take(&mut plan.failed) {
+            let has_failed = crate::support::phase(&pod) == "Failed";
             // Kills and recreates in a tight loop would keep the node busy with nothing else.
-            if let Some(wait) = self.failed_pods.next((set.uid().to_owned(), node.clone())) {
+            let attempt = (set.uid().to_owned(), set.generation(), node.clone());
+            if has_failed && let Some(wait) = self.failed_pods.next(attempt) {
                 self.queue.add_after(key.clone(), wait);
                 continue;
             }
-            let (reason, kind) = if crate::support::phase(&pod) == "Failed" {
-                ("FailedDaemonPod", "failed")
-            } else {
-                ("SucceededDaemonPod", "succeeded")
+            let (event_type, reason, kind, action) = match has_failed {
+                true => (EventType::Warning, "FailedDaemonPod", "failed", "kill"),
+                false => (EventType::Normal, "SucceededDaemonPod", "succeeded", "delete"),
             };
             let (namespace, name) = (pod.namespace(), pod.name());
-            let action = if kind == "failed" { "kill" } else { "delete" };
             let message = format!(
                 "Found {kind} daemon pod {namespace}/{name} on node {node}, will try to {action} it"
             );
-            let event_type = if kind == "failed" {
-                EventType::Warning
-            } else {
-                EventType::Normal
-            };
             self.context
                 .recorder
                 .record_for(set, event_type, reason, message);
@@ -276,7 +277,7 @@ impl DaemonSetController {
         let labels = pod.metadata.labels.get_or_insert_default();
         labels.insert(REVISION_HASH.into(), hash.into());
         if let Some(generation) = set.annotation(TEMPLATE_GENERATION) {
-            labels.insert("pod-template-generation".into(), generation.into());
+            labels.insert(POD_TEMPLATE_GENERATION.into(), generation.into());
         }
         let spec = pod.spec.get_or_insert_default();
         add_tolerations(spec);
@@ -295,7 +296,7 @@ impl DaemonSetController {
         set: &DaemonSet,
         history: &[Arc<ControllerRevision>],
         current: &ControllerRevision,
-        by_node: &BTreeMap<String, NodePods>,
+        pods: &[Arc<Pod>],
     ) -> Outcome {
         let limit = set
             .spec
@@ -304,14 +305,16 @@ impl DaemonSetController {
             .unwrap_or(10);
         let used = |revision: &ControllerRevision| {
             let hash = revision_hash(revision);
-            let mut pods = by_node.values().flat_map(|n| &n.pods);
             revision.uid() == current.uid()
-                || pods.any(|pod| {
+                || pods.iter().any(|pod| {
                     pod.labels()
                         .get(REVISION_HASH)
                         .is_some_and(|label| label == hash)
                 })
         };
+        // Old revisions that pods still use stay, and count towards the limit.
+        let old_in_use = history.iter().filter(|r| r.uid() != current.uid() && used(r));
+        let limit = limit.saturating_sub(crate::support::count(old_in_use.count())).max(0);
         truncate_history(&self.context.client, history, limit, used).await
     }
 
@@ -321,9 +324,13 @@ impl DaemonSetController {
         set: &DaemonSet,
         by_node: &BTreeMap<String, NodePods>,
         hash: &str,
+        has_acted: bool,
     ) -> Outcome {
         let now = self.context.now();
-        let status = plan::status(set, by_node, hash, now);
+        let mut status = plan::status(set, by_node, hash, now);
+        if !has_acted {
+            status.observed_generation = set.status.as_ref().and_then(|s| s.observed_generation);
+        }
         if set.status.as_ref() != Some(&status) {
             let changed = DaemonSet {
                 status: Some(status.clone()),

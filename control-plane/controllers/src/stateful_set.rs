@@ -10,6 +10,7 @@ mod identity;
 mod plan;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
@@ -28,6 +29,9 @@ use crate::support::{
 };
 use identity::ordinal;
 use plan::{Action, Revisions};
+
+/// How often a set is looked at while a new pod waits for the claim of its predecessor to be deleted.
+const STALE_CLAIM_RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let sets = context.informer::<StatefulSet>();
@@ -192,6 +196,12 @@ impl StatefulSetController {
             .labels
             .get_or_insert_default()
             .insert(REVISION_HASH.into(), revision.into());
+        let mut existing = claims::of_pod(set, &pod).into_iter().filter_map(|claim| self.claims.get(&ObjectKey::of(&claim)));
+        if existing.any(|claim| claims::goes_with_former_pod(set, &pod, &claim)) {
+            // No error: the other pods of a parallel set do not wait for the garbage collector.
+            self.queue.add_after(ObjectKey::of(set), STALE_CLAIM_RETRY);
+            return Ok(());
+        }
         self.ensure_claims(set, &pod).await?;
         let (name, owner) = (pod.name().to_owned(), set.name());
         match self
@@ -201,7 +211,7 @@ impl StatefulSetController {
             .await
         {
             Ok(_) => {
-                let message = format!("create Pod {name} in StatefulSet {owner} successful");
+                let message = format!("Create Pod {name} in StatefulSet {owner} successful");
                 self.context.recorder.record_for(
                     set,
                     EventType::Normal,
@@ -214,7 +224,7 @@ impl StatefulSetController {
             Err(status) => {
                 if !api_client::is_already_exists(&status) {
                     let message =
-                        format!("create Pod {name} in StatefulSet {owner} failed error: {status}");
+                        format!("Create Pod {name} in StatefulSet {owner} failed error: {status}");
                     self.context.recorder.record_for(
                         set,
                         EventType::Warning,
@@ -240,7 +250,7 @@ impl StatefulSetController {
             .await
         {
             Ok(()) => {
-                let message = format!("delete Pod {name} in StatefulSet {owner} successful");
+                let message = format!("Delete Pod {name} in StatefulSet {owner} successful");
                 self.context.recorder.record_for(
                     set,
                     EventType::Normal,
@@ -252,7 +262,7 @@ impl StatefulSetController {
             Err(status) if is_not_found(&status) => Ok(()),
             Err(status) => {
                 let message =
-                    format!("delete Pod {name} in StatefulSet {owner} failed error: {status}");
+                    format!("Delete Pod {name} in StatefulSet {owner} failed error: {status}");
                 self.context
                     .recorder
                     .record_for(set, EventType::Warning, "FailedDelete", message);
@@ -265,9 +275,7 @@ impl StatefulSetController {
         for claim in claims::of_pod(set, pod) {
             let key = ObjectKey::new(set.namespace(), claim.name());
             if let Some(existing) = self.claims.get(&key) {
-                let is_new = pod.metadata.uid.is_none();
-                let is_going = is_new && claims::goes_with_former_pod(set, pod, &existing);
-                if existing.is_deleting() || is_going {
+                if existing.is_deleting() {
                     let message = format!("pvc {} is being deleted", claim.name());
                     self.context.recorder.record_for(
                         set,
@@ -288,7 +296,7 @@ impl StatefulSetController {
             {
                 Ok(_) => {
                     let message = format!(
-                        "create Claim {name} Pod {pod_name} in StatefulSet {owner} success"
+                        "Create Claim {name} Pod {pod_name} in StatefulSet {owner} success"
                     );
                     self.context.recorder.record_for(
                         set,
@@ -300,7 +308,7 @@ impl StatefulSetController {
                 Err(status) if api_client::is_already_exists(&status) => {}
                 Err(status) => {
                     let message = format!(
-                        "create Claim {name} for Pod {pod_name} in StatefulSet {owner} failed error: {status}"
+                        "Create Claim {name} for Pod {pod_name} in StatefulSet {owner} failed error: {status}"
                     );
                     self.context.recorder.record_for(
                         set,

@@ -42,11 +42,10 @@ pub(super) fn decide(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) ->
     let next = schedule.after(now);
     let (latest, missed) = latest_missed(cron_job, schedule, now);
     let due = latest.map_or(Due::Nothing, |at| check_start(cron_job, at, now));
-    let deadline = cron_job.spec.starting_deadline_seconds;
     Decision {
         due,
         next,
-        too_many_missed: missed > TOO_MANY_MISSED && deadline.is_none(),
+        too_many_missed: missed > TOO_MANY_MISSED,
     }
 }
 
@@ -166,6 +165,11 @@ pub(super) fn end_of(job: &Job) -> Option<(&'static str, Option<Timestamp>)> {
     }
 }
 
+/// When the latest successful job completed, whoever started it.
+pub(super) fn last_success(jobs: &[Arc<Job>]) -> Option<Timestamp> {
+    jobs.iter().filter_map(|job| end_of(job)?.1).max()
+}
+
 /// Finished jobs beyond the history limits, oldest first.
 pub(super) fn surplus_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let spec = cron_job.spec.clone();
@@ -187,8 +191,9 @@ pub(super) fn surplus_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<
                 .map(|t| t.0)
         };
         ended.sort_by(|a, b| {
-            started(a)
-                .cmp(&started(b))
+            // Jobs without a start time are deleted last.
+            (started(a).unwrap_or(Timestamp::MAX))
+                .cmp(&started(b).unwrap_or(Timestamp::MAX))
                 .then_with(|| a.name().cmp(b.name()))
         });
         let over = ended
@@ -313,5 +318,36 @@ mod tests {
             job.annotation(SCHEDULED_AT),
             Some("2026-01-01T02:10:00+02:00")
         );
+    }
+
+    fn ended(name: &str, kind: &str, day: Option<u8>) -> Arc<Job> {
+        let time = day.map(|day| format!("2026-01-0{day}T00:00:00Z"));
+        let job = json!({"metadata": {"name": name}, "status": {"startTime": time, "completionTime": time,
+            "conditions": [{"type": kind, "status": "True"}]}});
+        Arc::new(serde_json::from_value(job).expect("a job"))
+    }
+
+    #[test]
+    fn history_and_last_success_count_all_finished_jobs() {
+        let jobs = [
+            ended("unstarted", "Complete", None),
+            ended("by-hand", "Complete", Some(2)),
+            ended("oldest", "Complete", Some(1)),
+            ended("failed", "Failed", Some(3)),
+        ];
+        assert_eq!(last_success(&jobs), Some(at("2026-01-02T00:00:00Z")));
+        let limits = json!({"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1});
+        let surplus = surplus_history(&cron_job(limits, None, false), &jobs);
+        assert_eq!(Vec::from_iter(surplus.iter().map(|job| job.name())), ["oldest", "by-hand"]);
+    }
+
+    #[test]
+    fn too_many_missed_times_are_reported_within_the_deadline_only() {
+        let schedule = Schedule::parse("*/10 * * * *", TimeZone::UTC).expect("a schedule");
+        for (deadline, expected) in [(None, true), (Some(86_400), true), (Some(3600), false)] {
+            let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);
+            let decision = decide(&cron_job, &schedule, at("2026-01-09T00:00:00Z"));
+            assert_eq!(decision.too_many_missed, expected, "{deadline:?}");
+        }
     }
 }

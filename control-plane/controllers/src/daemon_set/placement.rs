@@ -68,6 +68,14 @@ pub(super) fn add_tolerations(spec: &mut PodSpec) {
             effect: Some(effect.into()),
             ..Toleration::default()
         };
+        // The template's own toleration of this taint loses its time limit.
+        for own in tolerations.iter_mut() {
+            let has_no_value = own.value.as_deref().unwrap_or_default().is_empty();
+            let is_same = own.key == toleration.key && own.effect == toleration.effect;
+            if is_same && own.operator == toleration.operator && has_no_value {
+                *own = toleration.clone();
+            }
+        }
         if !tolerations.contains(&toleration) {
             tolerations.push(toleration);
         }
@@ -177,5 +185,16 @@ mod tests {
             ..Pod::default()
         };
         assert_eq!(target_node(&pod), Some("n7"));
+    }
+
+    #[test]
+    fn a_time_limit_of_the_template_is_replaced() {
+        let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
+            "tolerationSeconds": 5});
+        let spec = json!({"containers": [], "tolerations": [limited]});
+        let mut spec: PodSpec = serde_json::from_value(spec).expect("a spec");
+        add_tolerations(&mut spec);
+        let all = spec.tolerations.expect("some");
+        assert_eq!((all.len(), all[0].toleration_seconds), (6, None));
     }
 }

@@ -10,8 +10,13 @@ use k8s_openapi::jiff::Timestamp;
 use super::placement::Placement;
 use crate::support::history::REVISION_HASH;
 use crate::support::{
-    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, node_name, nonzero, phase,
+    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, node_name, nonzero,
 };
+
+/// On a daemon set: how often its template has changed.
+pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+/// On its pods: the value of that annotation when they were made.
+pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
 /// A node and the set's pods on it.
 #[derive(Clone, Debug, Default)]
@@ -27,14 +32,33 @@ pub(super) struct Plan {
     /// Nodes that get a pod.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
-    /// Finished pods with their nodes; to be deleted, but not in a tight loop.
+    /// Finished pods with their nodes. They are deleted, but failed ones not in a tight loop.
     pub(super) failed: Vec<(String, Arc<Pod>)>,
 }
 
-pub(super) fn is_updated(pod: &Pod, hash: &str) -> bool {
-    pod.labels()
-        .get(REVISION_HASH)
-        .is_some_and(|label| label == hash)
+impl Plan {
+    /// Leaves to later rounds what exceeds one burst.
+    pub(super) fn limited(mut self) -> Self {
+        self.create.truncate(BURST_REPLICAS);
+        self.delete.truncate(BURST_REPLICAS);
+        self
+    }
+}
+
+/// Whether a pod counts on its node. One that has ended and is deleted does not, although a finalizer may keep it.
+pub(super) fn counts(pod: &Pod) -> bool {
+    !(is_terminal(pod) && pod.is_deleting())
+}
+
+fn has_hash(pod: &Pod, hash: &str) -> bool {
+    pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash)
+}
+
+/// Upstream: `IsPodUpdated`.
+pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
+    let generation = pod.labels().get(POD_TEMPLATE_GENERATION);
+    has_hash(pod, hash)
+        || generation.is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
 }
 
 pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
@@ -44,12 +68,32 @@ pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
         .unwrap_or(0)
 }
 
-pub(super) fn plan(by_node: &BTreeMap<String, NodePods>, surge: bool, hash: &str) -> Plan {
+/// Upstream: `podsShouldBeOnNode`.
+pub(super) fn plan(
+    set: &DaemonSet,
+    by_node: &BTreeMap<String, NodePods>,
+    hash: &str,
+    now: Timestamp,
+) -> Plan {
+    let surge = super::update::allows_surge(set);
+    let available = |pod: &Pod| is_available(pod, min_ready_seconds(set), now);
     let mut plan = Plan::default();
     for (node, NodePods { placement, pods }) in by_node {
+        // With a surge, a new pod may start beside one that is terminating.
+        let is_free = pods.iter().all(|pod| surge && pod.is_deleting());
         match placement {
-            Some(Placement::Run) if pods.is_empty() => plan.create.push(node.clone()),
-            Some(Placement::Run | Placement::Keep) => plan_node(&mut plan, node, pods, surge, hash),
+            Some(Placement::Run) if is_free => plan.create.push(node.clone()),
+            Some(Placement::Run | Placement::Keep) => {
+                let present = pods.iter().filter(|pod| !pod.is_deleting());
+                let (ended, mut running): (Vec<_>, Vec<_>) = present.partition(|pod| is_terminal(pod));
+                plan.failed.extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
+                running.sort_by(|a, b| preference(a, b));
+                let surplus = match surge {
+                    true => surplus_while_surging(running, hash, available),
+                    false => running.into_iter().skip(1).collect(),
+                };
+                plan.delete.extend(surplus.into_iter().cloned());
+            }
             // Those already placed on a node that is gone are the pod garbage collector's.
             None => plan.delete.extend(
                 pods.iter()
@@ -61,34 +105,21 @@ pub(super) fn plan(by_node: &BTreeMap<String, NodePods>, surge: bool, hash: &str
                 .extend(pods.iter().filter(|p| !p.is_deleting()).cloned()),
         }
     }
-    plan.create.truncate(BURST_REPLICAS);
-    plan.delete.truncate(BURST_REPLICAS);
-    plan
+    plan.limited()
 }
 
-/// On a node that may have a pod: finished ones go, and of several running ones the oldest stays (while surging, the
-/// oldest of each revision).
-fn plan_node(plan: &mut Plan, node: &str, pods: &[Arc<Pod>], surge: bool, hash: &str) {
-    let mut running: Vec<&Arc<Pod>> = Vec::new();
-    for pod in pods.iter().filter(|p| !p.is_deleting()) {
-        match phase(pod) {
-            "Failed" | "Succeeded" => plan.failed.push((node.to_owned(), pod.clone())),
-            _ => running.push(pod),
-        }
-    }
-    running.sort_by(|a, b| preference(a, b));
-    if surge {
-        let (new, old): (Vec<_>, Vec<_>) =
-            running.into_iter().partition(|pod| is_updated(pod, hash));
-        plan.delete.extend(
-            new.into_iter()
-                .skip(1)
-                .chain(old.into_iter().skip(1))
-                .cloned(),
-        );
-    } else {
-        plan.delete.extend(running.into_iter().skip(1).cloned());
-    }
+/// The oldest pod of each revision stays. The old one goes once the new one is available, or if it is not ready itself: it
+/// may hold a host port that the new one waits for.
+fn surplus_while_surging<'a>(
+    running: Vec<&'a Arc<Pod>>,
+    hash: &str,
+    available: impl Fn(&Pod) -> bool,
+) -> Vec<&'a Arc<Pod>> {
+    let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| has_hash(pod, hash));
+    let oldest = new.first().zip(old.first());
+    let is_replaced = oldest.is_some_and(|(new, old)| !is_ready(old) || available(new));
+    let old = old.into_iter().skip(usize::from(!is_replaced));
+    new.into_iter().skip(1).chain(old).collect()
 }
 
 /// Pods on their node before others, then older before newer.
@@ -118,13 +149,14 @@ pub(super) fn status(
         match placement {
             Some(Placement::Run) => {
                 status.desired_number_scheduled += 1;
-                let mut pods: Vec<&Arc<Pod>> = pods.iter().filter(|p| !is_terminal(p)).collect();
-                pods.sort_by(|a, b| is_ready(b).cmp(&is_ready(a)).then_with(|| preference(a, b)));
-                let Some(pod) = pods.first() else { continue };
+                // All numbers are about one pod, so a surge pod counts as updated only after the old pod is gone.
+                let Some(pod) = pods.iter().min_by(|a, b| preference(a, b)) else {
+                    continue;
+                };
                 status.current_number_scheduled += 1;
                 status.number_ready += i32::from(is_ready(pod));
                 available += i32::from(is_available(pod, min_ready_seconds(set), now));
-                updated += i32::from(pods.iter().any(|pod| is_updated(pod, hash)));
+                updated += i32::from(is_updated(set, pod, hash));
             }
             Some(_) if !pods.is_empty() => status.number_misscheduled += 1,
             _ => {}
@@ -201,22 +233,70 @@ pub(super) mod tests {
             ("broken", Placement::Run, &["f:1:failed"]),
         ]);
         assert_eq!(
-            text(&plan(&by_node, false, "1")),
+            text(&plan(&set(0), &by_node, "1", Timestamp::UNIX_EPOCH)),
             "create empty delete x,bb failed f"
         );
     }
 
+    fn set(surge: i32) -> DaemonSet {
+        let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge}});
+        let set = json!({"metadata": {"annotations": {TEMPLATE_GENERATION: "7"}},
+            "spec": {"selector": {}, "template": {}, "updateStrategy": strategy}});
+        serde_json::from_value(set).expect("a daemon set")
+    }
+
     #[test]
-    fn a_surge_keeps_one_pod_of_each_revision() {
-        let by_node = nodes(&[(
-            "n",
-            Placement::Run,
-            &["a:1:ready", "bb:2:ready", "ccc:2:ready"],
-        )]);
-        assert_eq!(
-            text(&plan(&by_node, true, "2")),
-            "create  delete ccc failed "
-        );
+    fn a_surge_keeps_an_old_pod_only_while_it_serves() {
+        // The pods of one node, oldest first; the node if it gets a pod, and the pods that are deleted.
+        let table: [(&[&str], &str, &str); 8] = [
+            (&["a:1:ready"], "", ""),
+            (&["a:1:unready"], "", ""),
+            (&["a:1:deleting"], "n", ""),
+            (&["a:1:ready", "bb:2:unready"], "", ""),
+            (&["a:1:ready", "bb:2:ready"], "", "a"),
+            (&["a:1:unready", "bb:2:unready"], "", "a"),
+            (&["a:1:ready", "bb:1:ready"], "", "bb"),
+            (&["a:1:ready", "bb:2:unready", "ccc:2:ready"], "", "ccc"),
+        ];
+        for (pods, create, delete) in table {
+            let plan = plan(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
+            assert_eq!(text(&plan), format!("create {create} delete {delete} failed "), "{pods:?}");
+        }
+    }
+
+    #[test]
+    fn the_status_of_a_node_is_that_of_its_oldest_pod() {
+        // The pods of one node, oldest first; whether it counts as scheduled, ready and updated.
+        let table: [(&[&str], _); 5] = [
+            (&["a:1:ready", "bb:2:unready"], (1, 1, None)),
+            (&["a:1:ready", "bb:2:ready"], (1, 1, None)),
+            (&["a:1:unready", "bb:2:ready"], (1, 0, None)),
+            (&["a:2:ready"], (1, 1, Some(1))),
+            (&["a:2:failed"], (1, 0, Some(1))),
+        ];
+        for (pods, expected) in table {
+            let s = status(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
+            let found = (s.current_number_scheduled, s.number_ready, s.updated_number_scheduled);
+            assert_eq!(found, expected, "{pods:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_of_the_current_template_generation_is_updated() {
+        for (generation, expected) in [("7", true), ("6", false)] {
+            let mut pod = Arc::unwrap_or_clone(pod("a:1:ready"));
+            let labels = pod.metadata.labels.get_or_insert_default();
+            labels.insert(POD_TEMPLATE_GENERATION.into(), generation.into());
+            assert_eq!(is_updated(&set(0), &pod, "2"), expected);
+        }
+    }
+
+    #[test]
+    fn a_deleted_pod_counts_until_it_has_ended() {
+        let mut pod = Arc::unwrap_or_clone(pod("a:1:deleting"));
+        assert!(counts(&pod));
+        pod.status.get_or_insert_default().phase = Some("Failed".into());
+        assert!(!counts(&pod));
     }
 
     #[test]

@@ -52,12 +52,12 @@ struct Pair<'a> {
     old: Option<&'a Arc<Pod>>,
 }
 
-fn pair<'a>(node: &'a NodePods, hash: &str) -> Option<Pair<'a>> {
+fn pair<'a>(node: &'a NodePods, updated: impl Fn(&Pod) -> bool) -> Option<Pair<'a>> {
     let (new, old): (Vec<_>, Vec<_>) = node
         .pods
         .iter()
         .filter(|p| !p.is_deleting())
-        .partition(|pod| is_updated(pod, hash));
+        .partition(|pod| updated(pod));
     (new.len() <= 1 && old.len() <= 1).then(|| Pair {
         new: new.first().copied(),
         old: old.first().copied(),
@@ -82,23 +82,24 @@ pub(super) fn plan(
         .iter()
         .filter(|(_, n)| n.placement == Some(Placement::Run) || !n.pods.is_empty())
         .collect();
-    Ok(if surge == 0 {
-        replace(&nodes, hash, unavailable, available)
-    } else {
-        surge_over(&nodes, hash, surge, count(wanted), available)
-    })
+    let updated = |pod: &Pod| is_updated(set, pod, hash);
+    let plan = match surge {
+        0 => replace(&nodes, updated, unavailable, available),
+        _ => surge_over(&nodes, updated, surge, count(wanted), available),
+    };
+    Ok(plan.limited())
 }
 
 /// Deletes old pods as far as the number of unavailable ones stays within the limit; the core loop makes the new ones.
 fn replace(
     nodes: &[(&String, &NodePods)],
-    hash: &str,
+    updated: impl Fn(&Pod) -> bool,
     max_unavailable: i32,
     available: impl Fn(&Pod) -> bool,
 ) -> Plan {
     let (mut unavailable, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
     for (_, node) in nodes {
-        match pair(node, hash) {
+        match pair(node, &updated) {
             Some(Pair {
                 new: Some(new),
                 old: None,
@@ -129,7 +130,7 @@ fn replace(
 /// Makes new pods beside old ones and deletes an old one when its successor is available.
 fn surge_over(
     nodes: &[(&String, &NodePods)],
-    hash: &str,
+    updated: impl Fn(&Pod) -> bool,
     max_surge: i32,
     wanted: i32,
     available: impl Fn(&Pod) -> bool,
@@ -138,7 +139,7 @@ fn surge_over(
     let (mut surging, mut available_count) = (0, 0);
     let (mut candidates, mut sunset) = (Vec::new(), Vec::new());
     for (name, node) in nodes {
-        let Some(Pair { new, old }) = pair(node, hash) else {
+        let Some(Pair { new, old }) = pair(node, &updated) else {
             surging += 1;
             continue;
         };

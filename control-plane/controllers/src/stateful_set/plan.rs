@@ -137,10 +137,11 @@ pub(super) fn plan(
         now,
         actions: Vec::new(),
     };
-    if planner.members(&members, range) || planner.condemned(&members, &condemned) {
+    if planner.members(&members, range.clone()) || planner.condemned(&members, &condemned) {
         return Ok(planner.actions);
     }
-    if let Some(strategy) = rolling(set) {
+    // An update starts at the highest ordinal, which a later round reaches if not this one.
+    if let Some(strategy) = rolling(set).filter(|_| members.len() == range.len()) {
         planner.update(&members, &strategy, revisions.update.name(), wanted)?;
     }
     Ok(planner.actions)
@@ -156,7 +157,6 @@ impl Planner<'_> {
     /// Creates and repairs the pods that there should be. Returns whether that must be finished first.
     fn members(&mut self, members: &[Option<Arc<Pod>>], range: std::ops::Range<i32>) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
-        let mut busy = false;
         for (member, ordinal) in members.iter().zip(range) {
             let Some(pod) = member else {
                 self.actions.push(Action::Create {
@@ -166,7 +166,6 @@ impl Planner<'_> {
                 if self.ordered {
                     return true;
                 }
-                busy = true;
                 continue;
             };
             if is_terminal(pod) {
@@ -176,29 +175,30 @@ impl Planner<'_> {
                 if self.ordered {
                     return true;
                 }
-                busy = true;
                 continue;
             }
-            if has_claims && phase(pod) == "Pending" && !pod.is_deleting() {
+            let is_pending = phase(pod) == "Pending" && !pod.is_deleting();
+            let is_awaited = self.ordered && !self.available(pod);
+            if has_claims && is_pending {
                 self.actions.push(Action::EnsureClaims(pod.clone()));
             }
-            if self.ordered && !self.available(pod) {
-                return true;
-            }
-            if !identity::matches(self.set, pod) {
-                self.actions.push(Action::FixIdentity(pod.clone()));
-            }
-            if has_claims {
+            if has_claims && (is_pending || !is_awaited) {
                 self.actions.push(Action::FixClaims {
                     pod: pod.clone(),
                     condemned: false,
                 });
             }
+            if is_awaited {
+                return true;
+            }
+            if !identity::matches(self.set, pod) {
+                self.actions.push(Action::FixIdentity(pod.clone()));
+            }
         }
-        busy
+        false
     }
 
-    /// Removes the pods beyond the number asked for, highest first. Returns whether there are any left to wait for.
+    /// Removes the pods beyond the number asked for, highest first. Returns whether that must be finished first.
     fn condemned(&mut self, members: &[Option<Arc<Pod>>], condemned: &[(i32, Arc<Pod>)]) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
         let lowest_first = members
@@ -209,13 +209,14 @@ impl Planner<'_> {
             .into_iter()
             .find(|pod| !self.available(pod))
             .map(|pod| pod.uid().to_owned());
+        // All of them at once: any of these pods may be deleted by others before its turn.
+        for (_, pod) in condemned.iter().filter(|_| has_claims) {
+            self.actions.push(Action::FixClaims {
+                pod: pod.clone(),
+                condemned: true,
+            });
+        }
         for (_, pod) in condemned {
-            if has_claims {
-                self.actions.push(Action::FixClaims {
-                    pod: pod.clone(),
-                    condemned: true,
-                });
-            }
             if pod.is_deleting() {
                 if self.ordered {
                     return true;
@@ -231,7 +232,7 @@ impl Planner<'_> {
                 return true;
             }
         }
-        !condemned.is_empty()
+        false
     }
 
     /// Deletes pods of another revision, from the highest ordinal down to the partition.
@@ -247,16 +248,18 @@ impl Planner<'_> {
             Some(value) => scaled_value(value, wanted, false)?.max(1),
         };
         let partition = usize::try_from(strategy.partition.unwrap_or(0)).unwrap_or(0);
-        for pod in members.iter().skip(partition).rev().flatten() {
+        for member in members.iter().skip(partition).rev() {
             if allowed == 0 {
                 break;
             }
-            if revision(pod) != update && !pod.is_deleting() {
-                self.actions.push(Action::Delete(pod.clone()));
-                allowed -= 1;
-            } else if !self.available(pod) {
-                allowed -= 1;
+            match member.as_ref().filter(|pod| !is_terminal(pod)) {
+                Some(pod) if revision(pod) != update && !pod.is_deleting() => {
+                    self.actions.push(Action::Delete(pod.clone()));
+                }
+                Some(pod) if self.available(pod) => continue,
+                _ => {}
             }
+            allowed -= 1;
         }
         Ok(())
     }
@@ -424,6 +427,30 @@ mod tests {
             &["0:old:ready"],
             "+1old",
         );
+    }
+
+    #[test]
+    fn the_update_of_a_parallel_set_waits_only_for_higher_ordinals() {
+        let set = set(2, "Parallel", json!({"partition": 0}));
+        let table: [(&[&str], &str); 7] = [
+            (&["0:old:ready", "1:old:ready", "2:old:deleting"], "-1"),
+            (&["0:old:ready", "1:old:ready", "2:old:ready"], "-2 -1"),
+            (&["1:old:ready"], "+0new -1"),
+            (&["0:old:ready"], "+1new"),
+            (&["0:old:ready", "1:old:failed"], "-1"),
+            (&["0:old:ready", "1:old:deleting"], ""),
+            (&["0:old:unready", "1:old:unready"], "-1"),
+        ];
+        for (pods, expected) in table {
+            check(&set, pods, expected);
+        }
+    }
+
+    #[test]
+    fn the_claims_of_all_surplus_pods_get_their_owners_first() {
+        let mut set = set(0, "OrderedReady", json!({"partition": 0}));
+        set.spec.get_or_insert_default().volume_claim_templates = Some(vec![Default::default()]);
+        check(&set, &["0:new:ready", "1:new:ready"], "owners owners -1");
     }
 
     #[test]
