@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::context::after;
-use crate::error::{Error, Outcome};
+use crate::error::Outcome;
 use crate::support::{Meta, count, is_ready, scaled_value};
 
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
@@ -42,11 +42,8 @@ pub(super) fn expected(
     let healthy = match (spec.max_unavailable, spec.min_available) {
         (Some(max), _) => (total - scaled_value(&max, total, true)?).max(0),
         (None, Some(min)) => scaled_value(&min, total, true)?,
-        (None, None) => {
-            return Err(Error::Invalid(
-                "neither minAvailable nor maxUnavailable is set".into(),
-            ));
-        }
+        // Such a budget expects no pods, and therefore allows no disruption.
+        (None, None) => return Ok(Expected::default()),
     };
     Ok(Expected {
         pods: total,
@@ -244,5 +241,11 @@ mod tests {
             Some(0)
         );
         assert!(disrupted_pods(&budget, &pods, ends).0.is_empty());
+    }
+
+    #[test]
+    fn a_budget_without_numbers_expects_no_pods() {
+        let found = expected(&PodDisruptionBudget::default(), 3, Vec::new());
+        assert_eq!(found.expect("valid"), Expected::default());
     }
 }

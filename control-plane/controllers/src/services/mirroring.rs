@@ -141,12 +141,7 @@ fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
 }
 
 fn plan(service: &Service, endpoints: &Endpoints, existing: Vec<EndpointSlice>) -> Actions {
-    let desired: Vec<Desired> = endpoints
-        .subsets
-        .iter()
-        .flatten()
-        .flat_map(mirrored)
-        .collect();
+    let desired = mirrored(endpoints.subsets.as_deref().unwrap_or_default());
     let mut families: Vec<String> = desired.iter().map(|d| d.address_type.clone()).collect();
     families.sort_unstable();
     families.dedup();
@@ -177,32 +172,47 @@ fn template(service: &Service, endpoints: &Endpoints) -> EndpointSlice {
     }
 }
 
-fn mirrored(subset: &EndpointSubset) -> Vec<Desired> {
-    let ports: Vec<EndpointPort> = subset
-        .ports
-        .iter()
-        .flatten()
-        .map(|port| EndpointPort {
-            name: Some(port.name.clone().unwrap_or_default()),
-            port: Some(port.port),
-            protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".into())),
-            app_protocol: port.app_protocol.clone(),
-        })
-        .collect();
-    let ready = subset
-        .addresses
-        .iter()
-        .flatten()
-        .map(|address| (address, true));
-    let other = subset
-        .not_ready_addresses
-        .iter()
-        .flatten()
-        .map(|address| (address, false));
-    ready
-        .chain(other)
-        .filter_map(|(address, ready)| desired(address, ready, &ports))
-        .collect()
+/// Each address appears once for each of its ports, however many subsets name it. Ports with the same addresses share slices.
+///
+/// Upstream: `RepackSubsets`.
+fn mirrored(subsets: &[EndpointSubset]) -> Vec<Desired> {
+    // Addresses are numbered by their first mention. A subset without ports has the port `None`.
+    let (mut addresses, mut numbers) = (Vec::new(), BTreeMap::new());
+    let mut readiness: BTreeMap<_, BTreeMap<usize, bool>> = BTreeMap::new();
+    for subset in subsets {
+        let ports = subset.ports.iter().flatten();
+        let mut ports: Vec<_> = ports.map(|p| Some((&p.name, p.port, &p.protocol, &p.app_protocol))).collect();
+        if ports.is_empty() {
+            ports.push(None);
+        }
+        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+        let other = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        for (address, is_ready) in ready.chain(other) {
+            let uid = address.target_ref.as_ref().and_then(|target| target.uid.as_ref());
+            let number = *numbers.entry((&address.ip, uid)).or_insert_with(|| {
+                addresses.push(address);
+                addresses.len() - 1
+            });
+            for port in &ports {
+                *readiness.entry(*port).or_default().entry(number).or_insert(true) &= is_ready;
+            }
+        }
+    }
+    let mut ports_of: BTreeMap<_, Vec<EndpointPort>> = BTreeMap::new();
+    for (port, members) in readiness {
+        let port = port.map(|(name, port, protocol, app_protocol)| EndpointPort {
+            name: Some(name.clone().unwrap_or_default()),
+            port: Some(port),
+            protocol: Some(protocol.clone().unwrap_or_else(|| "TCP".into())),
+            app_protocol: app_protocol.clone(),
+        });
+        ports_of.entry(members).or_default().extend(port);
+    }
+    let mut all = Vec::new();
+    for (members, ports) in ports_of {
+        all.extend(members.into_iter().filter_map(|(at, ready)| desired(addresses[at], ready, &ports)));
+    }
+    all
 }
 
 /// None for what is no address.
@@ -274,5 +284,18 @@ mod tests {
                 .len(),
             2
         );
+    }
+
+    #[test]
+    fn an_address_of_two_subsets_is_mirrored_once() {
+        let (a, b) = (serde_json::json!({"ip": "192.0.2.1"}), serde_json::json!({"ip": "192.0.2.2"}));
+        let subsets = serde_json::json!([
+            {"addresses": [a, b], "ports": [{"name": "x", "port": 1}]},
+            {"addresses": [a], "notReadyAddresses": [b], "ports": [{"name": "x", "port": 1}, {"name": "y", "port": 2}]},
+        ]);
+        let subsets: Vec<EndpointSubset> = serde_json::from_value(subsets).expect("subsets");
+        let show = |d: &Desired| (d.endpoint.conditions.as_ref().and_then(|c| c.ready), d.ports.len());
+        let found: Vec<_> = mirrored(&subsets).iter().map(show).collect();
+        assert_eq!(found, [(Some(true), 2), (Some(false), 2)]);
     }
 }

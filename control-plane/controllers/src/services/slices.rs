@@ -119,7 +119,7 @@ impl Controller for EndpointSlices {
             desired.extend(endpoints_of(&service, pod, node.as_deref()));
         }
         if topology::is_auto(&service) {
-            self.add_hints(&service, &mut desired);
+            self.add_hints(&service, &mut desired, &existing);
         }
         let template = template(&service);
         let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
@@ -141,21 +141,26 @@ impl Controller for EndpointSlices {
 }
 
 impl EndpointSlices {
-    fn add_hints(&self, service: &Arc<Service>, desired: &mut [Desired]) {
+    fn add_hints(&self, service: &Arc<Service>, desired: &mut [Desired], existing: &[Arc<EndpointSlice>]) {
         let nodes = self.nodes.list();
+        let mut published = existing.iter().flat_map(|slice| &slice.endpoints).flatten();
+        let mut has_hints = published.any(|endpoint| endpoint.hints.is_some());
         for address_type in address_types(service) {
             let family = desired
                 .iter_mut()
                 .filter(|d| d.address_type == address_type);
-            if let Err(why) = topology::add_hints(&nodes, family.map(|d| &mut d.endpoint).collect())
-            {
-                let message = format!("{why}, addressType: {address_type}");
-                self.recorder.record(
-                    service,
-                    EventType::Warning,
-                    "TopologyAwareHintsDisabled",
-                    message,
-                );
+            let record = |event_type, reason, what: &dyn std::fmt::Display| {
+                let message = format!("{what}, addressType: {address_type}");
+                self.recorder.record(service, event_type, reason, message);
+            };
+            match topology::add_hints(&nodes, family.map(|d| &mut d.endpoint).collect()) {
+                Err(why) => record(EventType::Warning, "TopologyAwareHintsDisabled", &why),
+                Ok(()) if has_hints => {}
+                Ok(()) => {
+                    has_hints = true;
+                    let what = "Topology Aware Hints has been enabled";
+                    record(EventType::Normal, "TopologyAwareHintsEnabled", &what);
+                }
             }
         }
     }
