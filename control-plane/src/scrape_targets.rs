@@ -21,11 +21,14 @@ pub struct ScrapeTargets {
 }
 
 impl ScrapeTargets {
-    /// Makes no request unless something differs.
+    /// Takes the addresses of all masters. Also forgets the certificate names of other machines, for which this is the only
+    /// complete list. Makes no request unless something differs.
     ///
     /// # Errors
     /// What the rejected write says.
     pub async fn sync(&self, masters: impl FnOnce() -> Vec<IpAddr>) -> Result<(), Status> {
+        let masters = masters();
+        crate::master_names::forget_removed(&self.client, &*self.reader, &masters).await?;
         let get = |plural| self.reader.get("", plural, NAMESPACE, NAME);
         let is_ours = |service: &Arc<Value>| {
             service["spec"]["selector"].is_null()
@@ -34,7 +37,7 @@ impl ScrapeTargets {
         let Some(service) = get("services").filter(is_ours) else {
             return Ok(());
         };
-        let wanted = endpoints(&service, masters());
+        let wanted = endpoints(&service, masters);
         let same = |held: &Value, path| {
             held.pointer(path) == wanted.pointer(path).filter(|part| !part.is_null())
         };

@@ -8,6 +8,7 @@ mod approval;
 mod cleaner;
 mod node_names;
 mod request;
+mod serving_names;
 mod signing;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -16,11 +17,14 @@ pub(crate) use approval::{
     start_client as start_client_approval, start_serving as start_serving_approval,
 };
 pub(crate) use cleaner::start as start_cleaning;
+pub use serving_names::MASTER_NAMES;
 pub(crate) use signing::start as start_signing;
 
 const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
+/// A condition that the approver sets. Its message lists, with spaces between them, the names that the signer leaves out.
+const NAMES_OMITTED: &str = "NamesOmitted";
 
 fn has_condition(request: &CertificateSigningRequest, kind: &str) -> bool {
     let conditions = request

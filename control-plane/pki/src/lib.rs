@@ -68,6 +68,13 @@ pub struct PkiConfig {
     pub tls_sans: Vec<String>,
 }
 
+impl PkiConfig {
+    /// The names and addresses in the API's certificate.
+    pub fn api_names(&self) -> Vec<String> {
+        Profile::apiserver(self).sans
+    }
+}
+
 /// Why the certificates cannot be made or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {

@@ -135,7 +135,8 @@ pub fn parse_csr(pem: &[u8]) -> Result<CsrSummary, PkiError> {
     let mut summary = CsrSummary {
         common_name: subject
             .iter_common_name()
-            .next()
+            // Of several, Go reads the last one, and the signed certificate gets that one.
+            .last()
             .and_then(|n| n.as_str().ok())
             .unwrap_or_default()
             .into(),

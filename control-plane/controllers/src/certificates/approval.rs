@@ -1,5 +1,5 @@
-//! Approves certificates that nodes ask for: their first one, their own again, and serving certificates for addresses
-//! that the node is known to have.
+//! Approves certificates that nodes ask for: their first one, their own again, and serving certificates for names
+//! that only this node has.
 //!
 //! Client and serving certificates are two rows with an identity each: Kubernetes' own controller may not approve serving
 //! certificates, and an administrator who wants that decision back takes the second one's role away.
@@ -7,11 +7,10 @@
 //! Upstream: `pkg/controller/certificates/approver`.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_client::{Change, Client, Informer, ObjectKey};
+use api_client::{Change, Client, EventType, Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
@@ -19,13 +18,15 @@ use k8s_openapi::api::authorization::v1::{
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
 };
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Node};
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
 use super::node_names::{Decision, Requester, Reservations, proven_key};
 use super::request::{ParsedCsr, check, is_self, node_name, read};
-use super::{KUBELET_CLIENT, KUBELET_SERVING, has_condition, is_issued};
+use super::serving_names::{KnownNames, MASTER_NAMES, Objection, Taken, claimed_names};
+use super::{KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
@@ -43,6 +44,8 @@ const SERVING: &str = "Auto approving kubelet serving certificate for the node's
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
 /// How often a request for a reserved name is looked at.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
+/// Index: the name and the addresses of every Node.
+const BY_CLAIMED_NAME: &str = "by claimed name";
 
 pub(crate) fn start_client(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     start(context, queue, KUBELET_CLIENT)
@@ -56,6 +59,7 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
     let nodes = context.informer::<Node>();
+    nodes.add_index(BY_CLAIMED_NAME, claimed_names);
     let names = Arc::new(Mutex::new(Reservations::default()));
     let reserved = names.clone();
     nodes.on_change(move |change| {
@@ -68,6 +72,9 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
         signer,
         requests,
         nodes,
+        config_maps: context.informer(),
+        endpoints: context.informer(),
+        service_cidrs: context.informer(),
         names,
         queue: queue.clone(),
     })
@@ -79,6 +86,9 @@ struct Approval {
     signer: &'static str,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<Node>,
+    config_maps: Informer<ConfigMap>,
+    endpoints: Informer<Endpoints>,
+    service_cidrs: Informer<ServiceCIDR>,
     names: Arc<Mutex<Reservations>>,
     queue: Queue,
 }
@@ -176,14 +186,50 @@ impl Approval {
             return Ok(());
         }
         let node = node_name(parsed).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
-        match node {
-            Some(node) if names_are_of(&node, parsed) => self.approve(request, SERVING).await,
-            // The node may post its addresses after it has asked.
-            _ => Err(Error::NotReady(format!(
-                "{} does not have all the names asked for yet",
-                parsed.common_name
-            ))),
+        // The node may register, and post its addresses, after it has asked.
+        let node = node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
+        let warn = |reason: &str, message: String| {
+            let message = format!("Certificate request {}: {message}", request.name());
+            self.context.recorder.record(&node, EventType::Warning, reason, message);
+        };
+        let omitted = self.review(&node, parsed).map_err(|objection| {
+            if !matches!(objection, Objection::NotListed(_)) {
+                let fix = "correct the node's addresses, or run `kubectl certificate approve` if you trust the node";
+                warn("ServingCertificateNotApproved", format!("{objection}; {fix}"));
+            }
+            Error::NotReady(objection.to_string())
+        })?;
+        let mut request = request.clone();
+        if !omitted.is_empty() {
+            let names: Vec<_> = omitted.iter().map(|taken| taken.name.as_str()).collect();
+            self.add_condition(&mut request, NAMES_OMITTED, "NamesOfOthers", &names.join(" "));
         }
+        for taken in omitted {
+            warn("ServingCertificateNameOmitted", format!("{taken}, and is left out"));
+        }
+        self.approve(&request, SERVING).await
+    }
+
+    fn review(&self, node: &Node, parsed: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
+        let masters = self.config_maps.get(&ObjectKey::new("kube-system", MASTER_NAMES));
+        let api = self.endpoints.get(&ObjectKey::new("default", "kubernetes"));
+        let subsets = api.iter().flat_map(|api| &api.subsets).flatten();
+        let api_addresses = subsets.flat_map(|subset| &subset.addresses).flatten();
+        let service_cidrs = self.service_cidrs.list();
+        let specs = service_cidrs.iter().flat_map(|cidr| &cidr.spec);
+        let ranges = specs.flat_map(|spec| &spec.cidrs).flatten();
+        let known = KnownNames {
+            cluster_domain: &self.context.options.cluster_domain,
+            masters: masters.and_then(|map| map.data.clone()).unwrap_or_default(),
+            api_addresses: api_addresses.map(|address| address.ip.clone()).collect(),
+            service_ranges: ranges.filter_map(|range| range.parse().ok()).collect(),
+            load_balancer_pool: &self.context.options.load_balancer_pool,
+            nodes_with: &|name| {
+                let nodes = self.nodes.by_index(BY_CLAIMED_NAME, name);
+                nodes.iter().map(|node| node.name().to_owned()).collect()
+            },
+        };
+        known.review(node, parsed)
     }
 
     async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Outcome {
@@ -199,6 +245,15 @@ impl Approval {
         message: &str,
     ) -> Outcome {
         let mut request = request.clone();
+        self.add_condition(&mut request, decision, reason, message);
+        self.context
+            .client
+            .update_subresource(&request, "approval")
+            .await?;
+        Ok(())
+    }
+
+    fn add_condition(&self, request: &mut CertificateSigningRequest, kind: &str, reason: &str, message: &str) {
         let now = Some(Time(self.context.now()));
         request
             .status
@@ -206,41 +261,14 @@ impl Approval {
             .conditions
             .get_or_insert_default()
             .push(CertificateSigningRequestCondition {
-                type_: decision.into(),
+                type_: kind.into(),
                 status: "True".into(),
                 reason: Some(reason.into()),
                 message: Some(message.into()),
                 last_update_time: now.clone(),
                 last_transition_time: now,
             });
-        self.context
-            .client
-            .update_subresource(&request, "approval")
-            .await?;
-        Ok(())
     }
-}
-
-/// Whether every name asked for is one of the node's addresses (or its name).
-fn names_are_of(node: &Node, parsed: &ParsedCsr) -> bool {
-    let addresses: Vec<&str> = node
-        .status
-        .iter()
-        .filter_map(|s| s.addresses.as_ref())
-        .flatten()
-        .map(|a| a.address.as_str())
-        .chain(node.metadata.name.as_deref())
-        .collect();
-    let has_address = |ip: &IpAddr| {
-        addresses
-            .iter()
-            .any(|text| text.parse::<IpAddr>().is_ok_and(|known| known == *ip))
-    };
-    parsed
-        .dns_names
-        .iter()
-        .all(|name| addresses.contains(&name.as_str()))
-        && parsed.addresses.iter().all(has_address)
 }
 
 /// Whether whoever asks may have such a certificate without a human's consent.
@@ -271,31 +299,4 @@ async fn may(
     };
     let result = client.create(None, &review).await?;
     Ok(result.status.is_some_and(|status| status.allowed))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_node_may_serve_under_its_own_names_only() {
-        let node: Node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": {"addresses": [
-            {"type": "InternalIP", "address": "10.0.0.1"}, {"type": "Hostname", "address": "n1.local"}]}}))
-        .expect("a node");
-        let check = |dns: &[&str], ips: &[&str], expect| {
-            let parsed = ParsedCsr {
-                dns_names: dns.iter().map(|d| (*d).to_owned()).collect(),
-                addresses: ips
-                    .iter()
-                    .map(|ip| ip.parse().expect("an address"))
-                    .collect(),
-                ..ParsedCsr::default()
-            };
-            assert_eq!(names_are_of(&node, &parsed), expect, "{parsed:?}");
-        };
-        check(&["n1", "n1.local"], &["10.0.0.1"], true);
-        check(&["kubernetes.default.svc"], &["10.0.0.1"], false);
-        check(&[], &["10.0.0.2"], false);
-    }
 }

@@ -24,18 +24,26 @@ pub(super) struct ParsedCsr {
     pub(super) uris: usize,
 }
 
-/// Reads the request's PEM.
-pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
+fn invalid(request: &CertificateSigningRequest, reason: impl std::fmt::Display) -> Error {
     let name = request.metadata.name.as_deref().unwrap_or_default();
-    let invalid =
-        |reason: String| Error::Certificate(format!("unable to parse csr \"{name}\": {reason}"));
+    Error::Certificate(format!("unable to parse csr \"{name}\": {reason}"))
+}
+
+/// The bytes inside the request's PEM. Approver and signer must read the same ones.
+pub(super) fn der(request: &CertificateSigningRequest) -> Outcome<Vec<u8>> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(&request.spec.request.0)
-        .map_err(|e| invalid(e.to_string()))?;
-    if pem.label != "CERTIFICATE REQUEST" {
-        return Err(invalid("PEM block type must be CERTIFICATE REQUEST".into()));
+        .map_err(|error| invalid(request, error))?;
+    match pem.label.as_str() {
+        "CERTIFICATE REQUEST" => Ok(pem.contents),
+        _ => Err(invalid(request, "PEM block type must be CERTIFICATE REQUEST")),
     }
+}
+
+/// Reads the request's subject and names.
+pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
+    let der = der(request)?;
     let (_, csr) =
-        X509CertificationRequest::from_der(&pem.contents).map_err(|e| invalid(e.to_string()))?;
+        X509CertificationRequest::from_der(&der).map_err(|error| invalid(request, error))?;
     let subject = &csr.certification_request_info.subject;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
         value.as_str().unwrap_or_default().to_owned()
@@ -43,7 +51,8 @@ pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
     let mut parsed = ParsedCsr {
         common_name: subject
             .iter_common_name()
-            .next()
+            // Of several, Go reads the last one, and the signed certificate gets that one.
+            .last()
             .map(text)
             .unwrap_or_default(),
         organizations: subject.iter_organization().map(text).collect(),

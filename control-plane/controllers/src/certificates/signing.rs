@@ -15,11 +15,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, SanType,
 };
 
-use super::request::{check, read};
-use super::{API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, has_condition, is_issued};
+use super::request::{check, der, read};
+use super::{API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::options::SigningAuthority;
@@ -90,17 +90,31 @@ impl Controller for Signing {
                     request.spec.expiration_seconds,
                     self.context.options.signing_duration,
                 );
-                let pem = String::from_utf8_lossy(&request.spec.request.0).into_owned();
-                let certificate =
-                    sign(authority, &pem, usages, lifetime, now).map_err(|error| {
-                        Error::Certificate(format!("error auto signing csr: {error}"))
-                    })?;
+                let is_certified = |name: &SanType| is_certified(&request, name);
+                let signed = sign(authority, &der(&request)?, is_certified, usages, lifetime, now);
+                let certificate = signed.map_err(|error| {
+                    Error::Certificate(format!("error auto signing csr: {error}"))
+                })?;
                 status.certificate = Some(ByteString(certificate.into_bytes()));
             }
         }
         self.context.client.update_status(&changed).await?;
         Ok(())
     }
+}
+
+/// A node's certificate has only names of the types that the approver checks, and none that the approver has omitted.
+fn is_certified(request: &CertificateSigningRequest, name: &SanType) -> bool {
+    let name = match name {
+        SanType::DnsName(name) => name.to_string(),
+        SanType::IpAddress(address) => address.to_string(),
+        _ => return request.spec.signer_name == API_CLIENT,
+    };
+    let conditions = request.status.iter().flat_map(|s| &s.conditions).flatten();
+    !conditions
+        .filter(|condition| condition.type_ == NAMES_OMITTED)
+        .flat_map(|condition| condition.message.iter().flat_map(|names| names.split(' ')))
+        .any(|omitted| omitted == name)
 }
 
 fn failure(message: String, now: Timestamp) -> CertificateSigningRequestCondition {
@@ -123,17 +137,19 @@ fn lifetime(asked_seconds: Option<i32>, longest: Duration) -> Duration {
 /// Subject, names and key are the request's; everything else is the signer's. Returns PEM.
 fn sign(
     authority: &SigningAuthority,
-    request_pem: &str,
+    request_der: &[u8],
+    is_certified: impl Fn(&SanType) -> bool,
     usages: &[String],
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<String, rcgen::Error> {
     let key = KeyPair::from_pem(&authority.key_pem)?;
     let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem, key)?;
-    let mut request = CertificateSigningRequestParams::from_pem(request_pem)?;
+    let mut request = CertificateSigningRequestParams::from_der(&request_der.into())?;
     let mut params = CertificateParams::default();
     params.distinguished_name = request.params.distinguished_name.clone();
     params.subject_alt_names = request.params.subject_alt_names.clone();
+    params.subject_alt_names.retain(is_certified);
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     for usage in usages {
@@ -178,7 +194,7 @@ mod tests {
         }
     }
 
-    fn request(names: Vec<String>) -> String {
+    fn request(names: Vec<String>) -> Vec<u8> {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -191,8 +207,8 @@ mod tests {
         params
             .serialize_request(&key)
             .expect("a request")
-            .pem()
-            .expect("PEM")
+            .der()
+            .to_vec()
     }
 
     #[test]
@@ -202,6 +218,7 @@ mod tests {
         let pem = sign(
             &authority(),
             &request(vec!["n1".into()]),
+            |_| true,
             &usages,
             Duration::from_secs(3600),
             now,

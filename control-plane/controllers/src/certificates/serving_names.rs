@@ -1,0 +1,243 @@
+//! Which names a node's serving certificate may have (docs/adr/0140-names-in-serving-certificates.md). Pure.
+//!
+//! One CA signs the certificates of the API and of nodes, and a node writes its own addresses. So being listed on the Node is
+//! not enough: a name must also not be one of the API, of a Service or of another machine.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use k8s_openapi::api::core::v1::{Node, NodeAddress};
+
+use super::request::ParsedCsr;
+use crate::options::AddressBlock;
+use crate::support::Meta;
+
+/// A ConfigMap of `kube-system`. Under each master's name it has the names of that master's API certificate, with spaces
+/// between them. The first one is the master's advertise address.
+pub const MASTER_NAMES: &str = "xebec-master-names";
+/// The names of the API in every cluster, besides those that end in `.svc`.
+const API_NAMES: [&str; 5] = ["kubernetes", "kubernetes.default", "localhost", "127.0.0.1", "::1"];
+
+/// Who else has a name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Owner {
+    #[error("the API")]
+    Api,
+    #[error("the master {0}")]
+    Master(String),
+    #[error("Services")]
+    Services,
+    #[error("the Node {0}")]
+    Node(String),
+}
+
+/// What the cluster knows about names, from other sources than the node that asks.
+pub(super) struct KnownNames<'a> {
+    pub(super) cluster_domain: &'a str,
+    /// The data of [`MASTER_NAMES`].
+    pub(super) masters: BTreeMap<String, String>,
+    /// The endpoints of `default/kubernetes`. They cover masters of versions that do not write [`MASTER_NAMES`].
+    pub(super) api_addresses: Vec<String>,
+    pub(super) service_ranges: Vec<AddressBlock>,
+    pub(super) load_balancer_pool: &'a [RangeInclusive<IpAddr>],
+    /// The Nodes that have a name among their [`claimed_names`].
+    pub(super) nodes_with: &'a dyn Fn(&str) -> Vec<String>,
+}
+
+/// Why a request is not approved. It stays pending, so an administrator can still approve it.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Objection {
+    #[error("{0} is not among the addresses of the Node")]
+    NotListed(String),
+    #[error("{0:?} is not the name of one host")]
+    NotAHost(String),
+    #[error("{0}")]
+    Taken(Taken),
+}
+
+/// A requested name that is not the node's alone.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Taken {
+    pub(super) name: String,
+    owner: Owner,
+}
+
+impl fmt::Display for Taken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} belongs to {}", self.name, self.owner)
+    }
+}
+
+/// One spelling for the names that TLS clients treat as equal.
+fn canonical(name: &str) -> String {
+    let name = name.trim_end_matches('.');
+    match name.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().to_string(),
+        Err(_) => name.to_ascii_lowercase(),
+    }
+}
+
+fn addresses(node: &Node) -> impl Iterator<Item = &NodeAddress> {
+    node.status.iter().flat_map(|s| &s.addresses).flatten()
+}
+
+/// The Node's name and addresses, in their canonical spelling.
+pub(super) fn claimed_names(node: &Node) -> Vec<String> {
+    let addresses = addresses(node).map(|address| address.address.as_str());
+    addresses.chain([node.name()]).map(canonical).collect()
+}
+
+/// Whether a certificate with the name `pattern` is valid for `name`.
+fn covers(pattern: &str, name: &str) -> bool {
+    let pattern = canonical(pattern);
+    match pattern.strip_prefix("*.") {
+        Some(domain) => name.split_once('.').is_some_and(|(_, rest)| rest == domain),
+        None => pattern == name,
+    }
+}
+
+impl KnownNames<'_> {
+    /// `name` is canonical.
+    fn other_owner(&self, node: &Node, name: &str) -> Option<Owner> {
+        let mut of_api = API_NAMES.into_iter().chain(self.api_addresses.iter().map(String::as_str));
+        let mut masters = self.masters.iter();
+        if let Some((master, _)) = masters.find(|(_, all)| all.split(' ').any(|n| covers(n, name))) {
+            return Some(Owner::Master(master.clone()));
+        }
+        if of_api.any(|own| covers(own, name)) {
+            return Some(Owner::Api);
+        }
+        if self.is_of_services(name) {
+            return Some(Owner::Services);
+        }
+        let mut nodes = (self.nodes_with)(name).into_iter();
+        nodes.find(|other| other != node.name()).map(Owner::Node)
+    }
+
+    fn is_of_services(&self, name: &str) -> bool {
+        if let Ok(address) = name.parse::<IpAddr>() {
+            return self.service_ranges.iter().any(|range| range.contains(address))
+                || self.load_balancer_pool.iter().any(|range| range.contains(&address));
+        }
+        let domain = format!(".{}", canonical(self.cluster_domain));
+        name.strip_suffix(&domain).unwrap_or(name).ends_with(".svc")
+    }
+
+    /// The names to leave out of the certificate. Nodes behind one NAT share their external address, for example, and must
+    /// still get a certificate for their internal addresses, which the API server connects to.
+    pub(super) fn review(&self, node: &Node, request: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
+        let is_host = |name: &&String| {
+            name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
+        };
+        if let Some(name) = request.dns_names.iter().find(|name| !is_host(name)) {
+            return Err(Objection::NotAHost(name.clone()));
+        }
+        let claimed = claimed_names(node);
+        let internal = addresses(node).filter(|address| address.type_ == "InternalIP");
+        let internal: Vec<_> = internal.map(|address| canonical(&address.address)).collect();
+        let addresses = request.addresses.iter().map(IpAddr::to_string);
+        let requested: Vec<_> = request.dns_names.iter().cloned().chain(addresses).collect();
+        let mut omitted = Vec::new();
+        for name in &requested {
+            let canonical = canonical(name);
+            if !claimed.contains(&canonical) {
+                return Err(Objection::NotListed(name.clone()));
+            }
+            if let Some(owner) = self.other_owner(node, &canonical) {
+                let name = name.clone();
+                if internal.contains(&canonical) || omitted.len() + 1 == requested.len() {
+                    return Err(Objection::Taken(Taken { name, owner }));
+                }
+                omitted.push(Taken { name, owner });
+            }
+        }
+        Ok(omitted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The node `n1` at 192.0.2.21 lists `name` with a type, and requests it beside that address.
+    fn review(kind: &str, name: &str) -> String {
+        let addresses = json!([{"type": "InternalIP", "address": "192.0.2.21"}, {"type": kind, "address": name}]);
+        let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
+        let mut request = ParsedCsr::default();
+        request.addresses.extend("192.0.2.21".parse::<IpAddr>());
+        match name.parse() {
+            Ok(address) if kind.ends_with("IP") => request.addresses.push(address),
+            _ => request.dns_names.push(name.into()),
+        }
+        outcome(&serde_json::from_value(node).expect("a node"), &request)
+    }
+
+    fn outcome(node: &Node, request: &ParsedCsr) -> String {
+        let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+        let known = KnownNames {
+            cluster_domain: "cluster.local",
+            masters: [("m1".into(), "192.0.2.1 m1 API.example.org *.lb.example.org 192.0.2.100".into())].into(),
+            api_addresses: vec!["192.0.2.2".into()],
+            service_ranges: ["10.43.0.0/16", "fd43::/112"].map(|range| range.parse().expect("a range")).into(),
+            load_balancer_pool: &[address("192.0.2.200")..=address("192.0.2.210")],
+            nodes_with: &|name| match name {
+                "n2" | "192.0.2.22" | "203.0.113.1" => vec!["n1".into(), "n2".into()],
+                _ => vec!["n1".into()],
+            },
+        };
+        match known.review(node, request) {
+            Ok(omitted) => omitted.iter().map(|taken| format!("omits {}", taken.owner)).collect(),
+            Err(objection) => objection.to_string(),
+        }
+    }
+
+    #[test]
+    fn a_certificate_has_no_name_of_the_api_a_service_or_another_machine() {
+        let table = [
+            ("Hostname", "n1", ""),
+            ("InternalDNS", "n1.cluster.local", ""),
+            ("InternalDNS", "n1.svc.example.org", ""),
+            ("ExternalIP", "203.0.113.7", ""),
+            ("InternalIP", "2001:db8::21", ""),
+            ("Hostname", "localhost", "omits the API"),
+            ("Hostname", "Kubernetes.Default.", "omits the API"),
+            ("ExternalIP", "127.0.0.1", "omits the API"),
+            ("ExternalIP", "192.0.2.2", "omits the API"),
+            ("InternalDNS", "kubernetes.default.svc", "omits Services"),
+            ("InternalDNS", "hook.team.SVC.cluster.local.", "omits Services"),
+            ("ExternalIP", "10.43.0.1", "omits Services"),
+            ("ExternalIP", "::ffff:10.43.0.1", "omits Services"),
+            ("Hostname", "10.43.0.1", "omits Services"),
+            ("ExternalIP", "fd43::1", "omits Services"),
+            ("ExternalIP", "192.0.2.205", "omits Services"),
+            ("Hostname", "m1", "omits the master m1"),
+            ("ExternalDNS", "api.example.org", "omits the master m1"),
+            ("ExternalDNS", "eu.lb.example.org", "omits the master m1"),
+            ("ExternalIP", "192.0.2.100", "omits the master m1"),
+            ("Hostname", "n2", "omits the Node n2"),
+            ("ExternalIP", "203.0.113.1", "omits the Node n2"),
+            ("InternalIP", "192.0.2.22", "192.0.2.22 belongs to the Node n2"),
+            ("InternalIP", "192.0.2.1", "192.0.2.1 belongs to the master m1"),
+            ("InternalDNS", "*.default.svc", "\"*.default.svc\" is not the name of one host"),
+            ("InternalDNS", "a b", "\"a b\" is not the name of one host"),
+        ];
+        for (kind, name, expected) in table {
+            assert_eq!(review(kind, name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_request_without_a_name_of_its_own_is_not_approved() {
+        let node = serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
+        let asks = |name: &str| ParsedCsr {
+            dns_names: vec![name.into()],
+            ..ParsedCsr::default()
+        };
+        assert_eq!(outcome(&node, &asks("kubernetes")), "kubernetes belongs to the API");
+        assert_eq!(outcome(&node, &asks("n3")), "n3 is not among the addresses of the Node");
+    }
+}

@@ -1,0 +1,99 @@
+//! The ConfigMap in which each master lists the names of its API certificate, so that no node gets a certificate for one.
+//!
+//! Only the master itself knows its `--tls-san`. Its entry stays while it is down, and goes when it is removed from the cluster.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api_client::{Client, ObjectReader, Patch};
+use api_machinery::{ObjectExt, Status};
+use controllers::MASTER_NAMES;
+use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::{Map, Value, json};
+
+use crate::config::ControlPlaneConfig;
+use crate::control_plane::pki_config;
+
+const NAMESPACE: &str = "kube-system";
+/// How often a master compares its entry with its settings. That reads only the cache.
+const PERIOD: Duration = Duration::from_secs(3);
+
+/// Keeps this master's entry current until it is dropped.
+pub(crate) async fn keep(client: &Client, reader: &dyn ObjectReader, config: &ControlPlaneConfig) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        if let Err(status) = publish(client, reader, config).await {
+            tracing::warn!(%status, "failed to update the ConfigMap {NAMESPACE}/{MASTER_NAMES}");
+        }
+    }
+}
+
+/// Writes this master's entry if it differs.
+pub(crate) async fn publish(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    config: &ControlPlaneConfig,
+) -> Result<(), Status> {
+    if config.is_api_only() {
+        return Ok(());
+    }
+    let address = config.advertise_address.to_string();
+    let mut names = pki_config(config).api_names();
+    names.sort_by_key(|name| *name != address);
+    let (master, names) = (&config.node_name, names.join(" "));
+    match reader.get("", "configmaps", NAMESPACE, MASTER_NAMES) {
+        Some(held) if held.text(&["data", master]) == names => Ok(()),
+        Some(_) => patch(client, json!({"data": {master: names}})).await,
+        None => {
+            let mut map = ConfigMap::default();
+            map.metadata.name = Some(MASTER_NAMES.into());
+            map.data = Some([(master.clone(), names)].into());
+            client.create(Some(NAMESPACE), &map).await.map(drop)
+        }
+    }
+}
+
+/// Drops the entries of machines that are no masters any more, so that they can return as nodes.
+pub(crate) async fn forget_removed(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    masters: &[IpAddr],
+) -> Result<(), Status> {
+    let held = reader.get("", "configmaps", NAMESPACE, MASTER_NAMES);
+    match held.and_then(|held| removal(&held, masters)) {
+        Some(removal) => patch(client, removal).await,
+        None => Ok(()),
+    }
+}
+
+/// The patch that removes the entries whose advertise address is not among `masters`; none if there are no such entries.
+fn removal(held: &Value, masters: &[IpAddr]) -> Option<Value> {
+    let address = |names: &Value| names.as_str()?.split(' ').next()?.parse::<IpAddr>().ok();
+    let removed: Map<String, Value> = (held.map(&["data"])?.iter())
+        .filter(|(_, names)| address(names).is_some_and(|address| !masters.contains(&address)))
+        .map(|(master, _)| (master.clone(), Value::Null))
+        .collect();
+    let metadata = json!({"resourceVersion": held.resource_version()});
+    (!removed.is_empty()).then(|| json!({"metadata": metadata, "data": removed}))
+}
+
+async fn patch(client: &Client, patch: Value) -> Result<(), Status> {
+    let patch = Patch::Merge(patch);
+    let patched = client.patch::<ConfigMap>(Some(NAMESPACE), MASTER_NAMES, "", &patch);
+    patched.await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_entries_of_removed_masters_go() {
+        let held = json!({"metadata": {"resourceVersion": "7"},
+            "data": {"m1": "192.0.2.1 m1", "m2": "192.0.2.2 m2 192.0.2.1", "proxy": "proxy.example.org"}});
+        let [first, second] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        assert_eq!(removal(&held, &[first, second]), None);
+        let expected = json!({"metadata": {"resourceVersion": "7"}, "data": {"m2": null}});
+        assert_eq!(removal(&held, &[first]), Some(expected));
+    }
+}
