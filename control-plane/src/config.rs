@@ -3,12 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use admission::DefaultTolerations;
 use api_server::{AuditConfig, SecurityOptions};
 use cluster_settings::ClusterSettings;
-use controllers::{AutoscalingOptions, ControllerList};
+use controllers::{AutoscalingOptions, ControllerList, NodeLifecycleOptions};
 use health::Health;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -52,8 +51,8 @@ pub struct ControlPlaneConfig {
     pub local_storage: bool,
     /// Settings of the HorizontalPodAutoscaler controller.
     pub autoscaling: AutoscalingOptions,
-    /// How long a node may be silent before it counts as unreachable.
-    pub node_monitor_grace_period: Duration,
+    /// When nodes count as lost, and how fast their pods are evicted.
+    pub node_lifecycle: NodeLifecycleOptions,
     /// How long pods stay on a node that is lost.
     pub default_tolerations: DefaultTolerations,
     /// `gitVersion` of `/version`.

@@ -116,6 +116,9 @@ async fn maintain(
         }),
         check("dns-service")
             .keep_running(stop.clone(), || cluster_dns::follow(admin, config).boxed()),
+        check("master-names").keep_running(stop.clone(), || {
+            crate::master_names::keep(admin, reader.as_ref(), config).boxed()
+        }),
         check("local-path-class")
             .keep_running(stop.clone(), || local_storage::serve_local_path(admin)
                 .boxed()),
@@ -317,6 +320,7 @@ async fn try_first_objects(
     } else {
         ensure_security_objects(admin, &api.reader(), pki, url).await?;
         kubeadm::ensure(admin, config, url).await?;
+        crate::master_names::publish(admin, &*api.reader(), config).await?;
     }
     published_settings::ensure(admin, config, &pki.ca_pem()).await
 }
@@ -379,7 +383,7 @@ async fn start_api(
     Ok(api)
 }
 
-fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
+pub(crate) fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
     let settings = config.settings();
     // Where this machine's own clients reach a listener on `::`.
     let loopback = config
@@ -431,6 +435,7 @@ pub(crate) fn options(
         health: config.health.clone(),
         autoscaling: config.autoscaling.clone(),
         cluster_cidrs: blocks.collect(),
+        cluster_domain: settings.cluster_domain,
         node_cidr_mask_ipv4: settings.node_cidr_mask_ipv4,
         node_cidr_mask_ipv6: settings.node_cidr_mask_ipv6,
         service_lb: settings.service_lb,
@@ -443,7 +448,7 @@ pub(crate) fn options(
             chain_pem: pki.ca_cross_pem(),
         }),
         sign_account_token: Some(sign_account_token(pki.token_keys())),
-        node_monitor_grace_period: config.node_monitor_grace_period,
+        node_lifecycle: config.node_lifecycle,
         terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
         ..Options::default()
     })

@@ -112,7 +112,7 @@ fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> 
         audit: args.audit.config(cert_dir)?,
         inflight: args.inflight.limits(),
         default_tolerations: args.node_loss.default_tolerations(),
-        node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
+        node_lifecycle: args.node_loss.node_lifecycle(),
         serving_certificate: Some(KeyPairFiles {
             certificate: args
                 .tls_cert_file

@@ -146,7 +146,7 @@ fn options(args: &RunArgs, state: &State) -> Result<Options> {
         audit: None,
         inflight: InflightLimits::default(),
         default_tolerations: args.node_loss.default_tolerations(),
-        node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
+        node_lifecycle: args.node_loss.node_lifecycle(),
         serving_certificate: None,
         client_ca: None,
     })

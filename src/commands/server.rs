@@ -579,7 +579,7 @@ fn control_plane_config(
         local_storage: !args.disable.contains(&Component::LocalStorage),
         autoscaling: args.autoscaling.options(),
         inflight: args.inflight.limits(),
-        node_monitor_grace_period: args.node_loss.node_monitor_grace_period,
+        node_lifecycle: args.node_loss.node_lifecycle(),
         default_tolerations: args.node_loss.default_tolerations(),
         version: masters::version::OF_API.into(),
         store_cluster_id,

@@ -42,7 +42,7 @@ pub struct Options {
     pub audit: Option<AuditConfig>,
     pub inflight: InflightLimits,
     pub default_tolerations: DefaultTolerations,
-    pub node_monitor_grace_period: Duration,
+    pub node_lifecycle: control_plane::NodeLifecycleOptions,
     pub serving_certificate: Option<KeyPairFiles>,
     pub client_ca: Option<PathBuf>,
 }
@@ -239,7 +239,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         scheduler: Default::default(),
         local_storage: options.local_storage,
         autoscaling: Default::default(),
-        node_monitor_grace_period: options.node_monitor_grace_period,
+        node_lifecycle: options.node_lifecycle,
         default_tolerations: options.default_tolerations,
         version: masters::version::OF_API.into(),
         store_cluster_id: 1,

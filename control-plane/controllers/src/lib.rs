@@ -43,9 +43,10 @@ mod ttl;
 mod ttl_after_finished;
 mod volumes;
 
+pub use certificates::MASTER_NAMES;
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
-    AddressBlock, AutoscalingOptions, InvalidAddressBlock, Options, SignAccountToken,
+    AddressBlock, AutoscalingOptions, InvalidAddressBlock, NodeLifecycleOptions, Options, SignAccountToken,
     SigningAuthority, SigningError,
 };
 pub use runtime::run_all;

@@ -10,10 +10,10 @@ mod health;
 mod taints;
 mod zone_states;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_conflict, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_not_found};
 use async_trait::async_trait;
 use futures::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -23,7 +23,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::context::{Context, Controller, Queue, until};
+use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::support::{Meta, is_ready, node_name};
 use health::{Heartbeats, NodeHealth, ready_status, silence, status_beat};
@@ -35,9 +35,11 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 pub(crate) const BY_NODE: &str = "by node";
 /// Between two looks at a node that is down: whether its pods may be driven off depends on its neighbours.
 const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
-/// Between two nodes that become unreachable in the same zone: a failure of the control plane's own network must not
-/// empty all nodes at once.
-const EVICTION_PAUSE: SignedDuration = SignedDuration::from_secs(10);
+/// Labels of a Node, and the deprecated ones that are kept equal to them.
+const BETA_LABELS: [(&str, &str); 2] = [
+    ("kubernetes.io/os", "beta.kubernetes.io/os"),
+    ("kubernetes.io/arch", "beta.kubernetes.io/arch"),
+];
 
 pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
     let pods = context.informer::<Pod>();
@@ -63,8 +65,12 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     let (keys, heard, clock) = (queue.clone(), heartbeats.clone(), context.clock.clone());
     let zone_states = Arc::new(Mutex::new(ZoneStates::default()));
-    let counted = zone_states.clone();
+    let (counted, recorder) = (zone_states.clone(), context.recorder.clone());
     nodes.on_change(move |change| {
+        if let Change::Deleted(node) = change {
+            let message = format!("Node {0} event: Removing Node {0} from Controller", node.name());
+            recorder.record(node, EventType::Normal, "RemovingNode", message);
+        }
         counted.lock().apply(change);
         heard.hear(change.object().name(), change, status_beat, clock());
         if !matches!(change, Change::Applied { old: Some(old), new } if is_alike(old, new)) {
@@ -79,7 +85,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         zone_states,
         heartbeats,
         known: Mutex::default(),
-        next_eviction: Mutex::default(),
+        last_eviction: Mutex::default(),
     })
 }
 
@@ -94,6 +100,7 @@ fn is_alike(old: &Node, new: &Node) -> bool {
         all.map(|c| (c.type_.clone(), c.status.clone())).collect()
     };
     old.spec == new.spec
+        && old.labels() == new.labels()
         && conditions(old) == conditions(new)
         && old.is_deleting() == new.is_deleting()
 }
@@ -106,8 +113,8 @@ struct NodeLifecycle {
     heartbeats: Arc<Heartbeats>,
     pods: Informer<Pod>,
     known: Mutex<HashMap<String, NodeHealth>>,
-    /// When the next node of a zone may be marked for eviction.
-    next_eviction: Mutex<HashMap<String, Timestamp>>,
+    /// When a node of each zone was last tainted for eviction.
+    last_eviction: Mutex<HashMap<String, Timestamp>>,
 }
 
 #[async_trait]
@@ -119,7 +126,7 @@ impl Controller for NodeLifecycle {
             return Ok(());
         };
         let now = self.context.now();
-        let (deadline, was_ready) = self.observe(&node);
+        let (deadline, health) = self.observe(&node);
         let mut node = (*node).clone();
         if now >= deadline
             && let Some(status) = silence(&node, now)
@@ -136,21 +143,40 @@ impl Controller for NodeLifecycle {
             };
         }
         let ready = ready_status(&node);
-        if was_ready != Some(false) && ready != Some("True") && ready.is_some() {
-            self.mark_pods_not_ready(&node, was_ready).await?;
+        let is_silent = ready == Some("Unknown");
+        if is_silent && health.was_ready == Some(true) {
+            let message = format!("Node {} status is now: NodeNotReady", node.name());
+            let recorder = &self.context.recorder;
+            recorder.record_for(&node, EventType::Normal, "NodeNotReady", message);
         }
-        self.mark(key, &node, now).await?;
+        // A node that reports NotReady still reports on its pods.
+        let marked = match is_silent && !health.are_pods_marked {
+            true => self.mark_pods_not_ready(&node).await,
+            false => Ok(()),
+        };
         if let Some(known) = self.known.lock().get_mut(&key.name) {
             known.was_ready = Some(ready == Some("True"));
+            known.are_pods_marked = is_silent && marked.is_ok();
         }
-        let next = if deadline > now {
-            deadline
-        } else {
-            now + MONITOR_PERIOD
+        let next = match ready {
+            Some("True") if deadline > now => deadline,
+            _ if deadline > now => deadline.min(now + MONITOR_PERIOD),
+            _ => now + MONITOR_PERIOD,
         };
         self.queue.add_after(key.clone(), until(now, next));
-        Ok(())
+        self.mark(key, &node, now).await?;
+        self.label(&node).await?;
+        marked
     }
+}
+
+/// The deprecated labels that the node lacks, or has with another value.
+fn missing_labels(node: &Node) -> BTreeMap<&'static str, &String> {
+    let label = |key: &str| node.labels().get(key);
+    (BETA_LABELS.into_iter())
+        .filter(|(stable, beta)| label(stable) != label(beta))
+        .filter_map(|(stable, beta)| Some((beta, label(stable)?)))
+        .collect()
 }
 
 /// The counter of the node's zone, which is shown from now on.
@@ -173,19 +199,18 @@ impl NodeLifecycle {
         Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease, self.context.now())))
     }
 
-    /// Until when the node may be silent, and whether it was ready at the last look.
-    fn observe(&self, node: &Arc<Node>) -> (Timestamp, Option<bool>) {
+    /// Until when the node may be silent, and what is remembered of it.
+    fn observe(&self, node: &Arc<Node>) -> (Timestamp, NodeHealth) {
         let mut known = self.known.lock();
         let health = known.get(node.name()).filter(|h| h.uid == node.uid());
-        let first = health.is_none();
-        let was_ready = health.and_then(|h| h.was_ready);
-        if first {
+        let health = health.cloned().unwrap_or_else(|| {
             evictions(node);
             let health = NodeHealth {
                 uid: node.uid().to_owned(),
                 was_ready: None,
+                are_pods_marked: false,
             };
-            known.insert(node.name().to_owned(), health);
+            known.insert(node.name().to_owned(), health.clone());
             let message = format!(
                 "Node {0} event: Registered Node {0} in Controller",
                 node.name()
@@ -193,24 +218,28 @@ impl NodeLifecycle {
             self.context
                 .recorder
                 .record(node, EventType::Normal, "RegisteredNode", message);
-        }
-        let options = &self.context.options;
+            health
+        });
+        let options = &self.context.options.node_lifecycle;
         let grace = if ready_status(node).is_none() {
-            options.node_startup_grace_period
+            options.startup_grace_period
         } else {
-            options.node_monitor_grace_period
+            options.monitor_grace_period
         };
         let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
-        (self.heartbeats.deadline(node, grace), was_ready)
+        (self.heartbeats.deadline(node, grace), health)
     }
 
-    async fn mark_pods_not_ready(&self, node: &Node, was_ready: Option<bool>) -> Outcome {
-        if was_ready == Some(true) {
-            let message = format!("Node {} status is now: NodeNotReady", node.name());
-            self.context
-                .recorder
-                .record_for(node, EventType::Normal, "NodeNotReady", message);
+    async fn label(&self, node: &Node) -> Outcome {
+        let labels = missing_labels(node);
+        if !labels.is_empty() {
+            let patch = Patch::Strategic(json!({"metadata": {"labels": labels}}));
+            self.context.client.patch::<Node>(None, node.name(), "", &patch).await?;
         }
+        Ok(())
+    }
+
+    async fn mark_pods_not_ready(&self, node: &Node) -> Outcome {
         let pods = self.pods.by_index(BY_NODE, node.name());
         let results = join_all(
             pods.iter()
@@ -240,7 +269,7 @@ impl NodeLifecycle {
                 "NodeNotReady",
                 "Node is not ready",
             ),
-            Err(status) if is_not_found(&status) || is_conflict(&status) => {}
+            Err(status) if is_not_found(&status) => {}
             Err(status) => return Err(status.into()),
         }
         Ok(())
@@ -277,20 +306,26 @@ impl NodeLifecycle {
     /// Whether pods may be driven off the node, given how its neighbours are.
     fn eviction(&self, node: &Node, now: Timestamp) -> Eviction {
         let zone_states = self.zone_states.lock();
-        if ready_status(node) == Some("True") || taints::is_evicting(node) {
-            return Eviction::Now.unless_all_are_down(&zone_states);
+        if zone_states.all_are_down() {
+            return Eviction::Stopped;
         }
-        let eviction = Eviction::decide(node, &zone_states);
-        drop(zone_states);
-        if eviction != Eviction::Now {
-            return eviction;
+        if matches!(ready_status(node), None | Some("True")) || taints::is_evicting(node) {
+            return Eviction::Now;
         }
-        let mut next = self.next_eviction.lock();
-        let allowed = next.entry(taints::zone(node)).or_insert(now);
-        if *allowed > now {
-            return Eviction::Later(*allowed);
+        let zone = taints::zone(node);
+        let options = &self.context.options.node_lifecycle;
+        let Some(pause) = zone_states.zone(&zone).eviction_pause(options) else {
+            return Eviction::Held;
+        };
+        let pause = SignedDuration::try_from(pause).unwrap_or(SignedDuration::MAX);
+        let mut last = self.last_eviction.lock();
+        // A time in the future is from before the clock was set back.
+        match last.get(&zone).filter(|last| **last <= now + MONITOR_PERIOD).map(|last| after(*last, pause)) {
+            Some(allowed) if allowed > now => Eviction::Later(allowed),
+            _ => {
+                last.insert(zone, now);
+                Eviction::Now
+            }
         }
-        *allowed = now + EVICTION_PAUSE;
-        Eviction::Now
     }
 }

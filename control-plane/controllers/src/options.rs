@@ -101,11 +101,43 @@ impl Default for AutoscalingOptions {
     }
 }
 
+/// When nodes count as lost, and how fast their pods are evicted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct NodeLifecycleOptions {
+    /// How long a node may be silent before it counts as unreachable.
+    pub monitor_grace_period: Duration,
+    /// How long a new node may take until its first heartbeat.
+    pub startup_grace_period: Duration,
+    /// Nodes per second and zone whose pods are evicted.
+    pub eviction_rate: f64,
+    /// The same in a large zone that is partly down.
+    pub secondary_eviction_rate: f64,
+    /// The share of a zone's nodes that must be down, and at least three, for the zone to count as partly down.
+    pub unhealthy_zone_threshold: f64,
+    /// A zone with more nodes is large. A smaller one evicts nothing while it is partly down.
+    pub large_cluster_size_threshold: usize,
+}
+
+impl Default for NodeLifecycleOptions {
+    fn default() -> Self {
+        Self {
+            monitor_grace_period: Duration::from_secs(50),
+            startup_grace_period: Duration::from_secs(60),
+            eviction_rate: 0.1,
+            secondary_eviction_rate: 0.01,
+            unhealthy_zone_threshold: 0.55,
+            large_cluster_size_threshold: 50,
+        }
+    }
+}
+
 /// Settings of all controllers. The defaults are those of kube-controller-manager 1.36.
 #[derive(Clone)]
 pub struct Options {
     /// Which of them run.
     pub controllers: ControllerList,
+    /// The DNS domain of Services.
+    pub cluster_domain: String,
     /// Pod addresses are cut out of these, one block per node and address family.
     pub cluster_cidrs: Vec<AddressBlock>,
     /// Size of a node's block in bits, for IPv4 and IPv6.
@@ -125,10 +157,7 @@ pub struct Options {
     pub sign_account_token: Option<SignAccountToken>,
     /// Longest validity of a signed certificate.
     pub signing_duration: Duration,
-    /// How long a node may be silent before it counts as unreachable.
-    pub node_monitor_grace_period: Duration,
-    /// How long a new node may take until its first heartbeat.
-    pub node_startup_grace_period: Duration,
+    pub node_lifecycle: NodeLifecycleOptions,
     /// Finished pods that are kept before the oldest are removed.
     pub terminated_pod_gc_threshold: usize,
     pub autoscaling: AutoscalingOptions,
@@ -141,6 +170,7 @@ impl Default for Options {
         Self {
             controllers: ControllerList::default(),
             health: Health::default(),
+            cluster_domain: "cluster.local".into(),
             cluster_cidrs: Vec::new(),
             node_cidr_mask_ipv4: 24,
             node_cidr_mask_ipv6: 64,
@@ -151,8 +181,7 @@ impl Default for Options {
             signing_authority: None,
             sign_account_token: None,
             signing_duration: Duration::from_secs(365 * 24 * 3600),
-            node_monitor_grace_period: Duration::from_secs(50),
-            node_startup_grace_period: Duration::from_secs(60),
+            node_lifecycle: NodeLifecycleOptions::default(),
             terminated_pod_gc_threshold: 12_500,
             autoscaling: AutoscalingOptions::default(),
         }

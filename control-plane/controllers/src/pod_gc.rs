@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use api_client::{Change, DeleteOptions, Informer, ObjectKey, Patch, Summaries, is_not_found};
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use corev1_helpers::toleration_seconds;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -21,7 +22,7 @@ use crate::node_lifecycle::{BY_NODE, pods_by_node};
 use crate::support::{
     Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints,
 };
-use crate::taint_eviction::{disruption_target, eviction_time};
+use crate::taint_eviction::disruption_target;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// On nodes whose agents end their pods when they reach no master (`--self-fence`).
@@ -105,17 +106,12 @@ fn is_unreachable(node: &Node) -> bool {
 
 /// When a node that fences itself has surely ended the pod: it began at the latest when the pod had to go, and then takes the
 /// pod's own time to end.
-fn fenced_at(pod: &Pod, node: &Node, now: Timestamp) -> Option<Timestamp> {
-    let unreachable: Vec<Taint> = taints(node)
-        .iter()
-        .filter(|taint| is_fencing(node) && taint.key == UNREACHABLE)
-        .cloned()
-        .collect();
-    let evicted = eviction_time(pod, &unreachable, now)?;
-    let mut since = unreachable
-        .iter()
-        .filter_map(|taint| taint.time_added.as_ref());
-    let begun = evicted.max(after(since.next()?.0, FENCE_TIMEOUT));
+fn fenced_at(pod: &Pod, node: &Node) -> Option<Timestamp> {
+    let mut all = taints(node).iter().filter(|_| is_fencing(node));
+    let unreachable = all.find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
+    let since = unreachable.time_added.as_ref()?.0;
+    let tolerated = SignedDuration::from_secs(toleration_seconds(pod, unreachable)?);
+    let begun = after(since.max(pod.created()), tolerated).max(after(since, FENCE_TIMEOUT));
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(30).max(0);
     Some(after(begun, SignedDuration::from_secs(grace)))
@@ -168,7 +164,7 @@ impl PodGc {
     /// Removes the pod once its node, which cannot say so, has ended it.
     async fn fenced(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Outcome {
         let now = self.context.now();
-        match fenced_at(pod, node, now) {
+        match fenced_at(pod, node) {
             Some(at) if at > now => {
                 self.queue.add_after(key.clone(), until(now, at));
                 Ok(())
@@ -274,7 +270,6 @@ mod tests {
 
     #[test]
     fn pods_of_a_node_that_fences_itself_are_gone_in_time() {
-        let now: Timestamp = "2026-01-01T01:00:00Z".parse().expect("a time");
         let check = |fences: &str, seconds: i64, grace: i64, expect: Option<&str>| {
             let node = json!({"metadata": {"annotations": {SELF_FENCE: fences}}, "spec": {"taints": [
                 {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
@@ -284,7 +279,7 @@ mod tests {
                 "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
             let node = serde_json::from_value(node).expect("a node");
             let pod = serde_json::from_value(pod).expect("a pod");
-            let found = fenced_at(&pod, &node, now).map(|at| at.to_string());
+            let found = fenced_at(&pod, &node).map(|at| at.to_string());
             assert_eq!(found.as_deref(), expect);
         };
         check("true", 300, 10, Some("2026-01-01T01:04:10Z"));

@@ -1,39 +1,50 @@
 //! Taint eviction: deletes pods from nodes whose NoExecute taints they do not tolerate, or no longer.
 //!
-//! The time that a pod may stay is counted from when the taint was added (or the pod was made), both of which are in the
-//! cluster's state: a new leader goes on counting where the old one stopped. Time that ran out while the cluster was off evicts
-//! nothing before the nodes could boot.
+//! A pod's timer starts when the controller first sees the pod under such a taint. The deadline stays when one taint replaces
+//! another. A new leader continues from the taint's `timeAdded`, where upstream starts again. Time that ran out while the cluster
+//! was off evicts nothing before the nodes could boot.
 //!
 //! Upstream: `pkg/controller/tainteviction`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::{
     Change, Client, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found,
 };
 use async_trait::async_trait;
-use corev1_helpers::{pod_tolerates, toleration_seconds};
+use corev1_helpers::toleration_seconds;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
-use crate::support::{Meta, is_terminal, node_name, taints};
+use crate::support::{Meta, condition, node_name, taints};
+
+/// A timer that starts so soon after the leader has started continues one of the former leader.
+const HANDOVER: SignedDuration = SignedDuration::from_secs(30);
+
+/// By pod: its uid, and when it has to go.
+type Deadlines = Arc<Mutex<HashMap<ObjectKey, (String, Timestamp)>>>;
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = pods_by_node(context);
     let nodes = context.informer::<Node>();
     let keys = queue.clone();
     let placed = nodes.clone();
+    let deadlines = Deadlines::default();
+    let pending = deadlines.clone();
     pods.on_change(move |change| {
         let Change::Applied { new, .. } = change else {
+            pending.lock().remove(&ObjectKey::of(change.object().as_ref()));
             return;
         };
         let node = placed.get(&ObjectKey::new("", node_name(new)));
-        if node.is_some_and(|node| has_no_execute(&node)) {
+        if node.is_some_and(|node| no_execute(&node).next().is_some()) {
             keys.add(ObjectKey::of(new.as_ref()));
         }
     });
@@ -42,7 +53,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         let Change::Applied { old, new } = change else {
             return;
         };
-        if has_no_execute(new) && old.as_ref().is_none_or(|old| taints(old) != taints(new)) {
+        if !no_execute(new).eq(old.iter().flat_map(|old| no_execute(old))) {
             on_node
                 .by_index(BY_NODE, new.name())
                 .iter()
@@ -55,16 +66,17 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         queue: queue.clone(),
         pods,
         nodes,
+        deadlines,
     })
 }
 
-fn has_no_execute(node: &Node) -> bool {
-    taints(node).iter().any(|taint| taint.effect == "NoExecute")
+fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
+    taints(node).iter().filter(|taint| taint.effect == "NoExecute")
 }
 
 /// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
 fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
-    match at < started - SignedDuration::from_secs(30) {
+    match at < started - HANDOVER {
         true => started + SignedDuration::from_mins(5),
         false => at,
     }
@@ -76,31 +88,35 @@ struct TaintEviction {
     queue: Queue,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
+    deadlines: Deadlines,
 }
 
 #[async_trait]
 impl Controller for TaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(pod) = self
-            .pods
-            .get(key)
-            .filter(|pod| !pod.is_deleting() && !is_terminal(pod))
-        else {
+        let known = self.deadlines.lock().remove(key);
+        let Some(pod) = self.pods.get(key).filter(|pod| !pod.is_deleting()) else {
             return Ok(());
         };
         let Some(node) = self.nodes.get(&ObjectKey::new("", node_name(&pod))) else {
             return Ok(());
         };
+        let known = known.filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| at);
         let now = self.context.now();
-        let at = eviction_time(&pod, taints(&node), now);
-        match at.map(|at| after_outage(at, self.started)) {
-            None => Ok(()),
-            Some(at) if at > now => {
-                self.queue.add_after(key.clone(), until(now, at));
-                Ok(())
+        let Some(at) = deadline(&pod, &node, known, self.started, now) else {
+            if known.is_some() {
+                let message = format!("Cancelling deletion of Pod {key}");
+                let recorder = &self.context.recorder;
+                recorder.record(&pod, EventType::Normal, "TaintManagerEviction", message);
             }
-            Some(_) => self.evict(key, &pod, now).await,
+            return Ok(());
+        };
+        self.deadlines.lock().insert(key.clone(), (pod.uid().to_owned(), at));
+        if at > now {
+            self.queue.add_after(key.clone(), until(now, at));
+            return Ok(());
         }
+        self.evict(key, &pod, now).await
     }
 }
 
@@ -148,27 +164,35 @@ pub(crate) fn disruption_target(
     now: Timestamp,
 ) -> serde_json::Value {
     json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [{"type": "DisruptionTarget", "status": "True",
-        "reason": reason, "message": message, "lastTransitionTime": Time(now)}]}})
+        "observedGeneration": pod.metadata.generation, "reason": reason, "message": message, "lastTransitionTime": Time(now)}]}})
 }
 
-/// When the pod has to go; none if it may stay.
-pub(crate) fn eviction_time(pod: &Pod, taints: &[Taint], now: Timestamp) -> Option<Timestamp> {
-    let mut earliest: Option<Timestamp> = None;
-    for taint in taints.iter().filter(|taint| taint.effect == "NoExecute") {
-        if !pod_tolerates(pod, taint) {
-            return Some(now);
-        }
-        if let Some(seconds) = toleration_seconds(pod, taint) {
-            let since = taint
-                .time_added
-                .as_ref()
-                .map_or(now, |t| t.0)
-                .max(pod.created());
-            let at = after(since, SignedDuration::from_secs(seconds));
-            earliest = Some(earliest.map_or(at, |known| known.min(at)));
-        }
+/// When the pod has to go; none if it may stay. `known` is the result of the last look, and `started` the start of this leader.
+///
+/// Upstream: `processPodOnNode`.
+fn deadline(
+    pod: &Pod,
+    node: &Node,
+    known: Option<Timestamp>,
+    started: Timestamp,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let limits = || no_execute(node).filter_map(|taint| Some((taint, toleration_seconds(pod, taint)?)));
+    let shortest = limits().map(|(_, seconds)| seconds).min()?;
+    if shortest == 0 {
+        return Some(now);
     }
-    earliest
+    if known.is_some() {
+        return known;
+    }
+    let scheduled = condition(pod, "PodScheduled").and_then(|c| c.last_transition_time.as_ref());
+    let scheduled = scheduled.map_or(pod.created(), |time| time.0);
+    let deadlines = limits().map(|(taint, seconds)| {
+        let added = taint.time_added.as_ref().filter(|_| now < started + HANDOVER);
+        let since = added.map(|added| added.0.max(scheduled)).filter(|since| *since < started);
+        after(since.unwrap_or(now), SignedDuration::from_secs(seconds))
+    });
+    deadlines.min().map(|at| after_outage(at, started))
 }
 
 #[cfg(test)]
@@ -182,31 +206,63 @@ mod tests {
         assert_eq!(found, [1300, 990, 1100].map(at));
     }
 
+    const NOW: i64 = 10_000;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).expect("a time")
+    }
+
+    /// Taints with their ages; tolerations with their seconds. Times are seconds from now.
+    fn check(taints: &[(&str, Option<i64>)], tolerations: &[(&str, Option<i64>)], known: Option<i64>, started: i64) -> Option<i64> {
+        let taints = taints.iter().map(|(key, age)| {
+            json!({"key": key, "effect": "NoExecute", "timeAdded": age.map(|age| Time(at(NOW - age)))})
+        });
+        let taints: Vec<_> = taints.chain([json!({"key": "x", "effect": "NoSchedule"})]).collect();
+        let tolerations = tolerations.iter();
+        let tolerations: Vec<_> = tolerations
+            .map(|(key, seconds)| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds}))
+            .collect();
+        let node = serde_json::from_value(json!({"spec": {"taints": taints}})).expect("a node");
+        let pod = json!({"spec": {"containers": [], "tolerations": tolerations},
+            "status": {"conditions": [{"type": "PodScheduled", "status": "True", "lastTransitionTime": Time(at(NOW - 100))}]}});
+        let pod = serde_json::from_value(pod).expect("a pod");
+        let found = deadline(&pod, &node, known.map(|known| at(NOW + known)), at(NOW + started), at(NOW));
+        found.map(|at| at.as_second() - NOW)
+    }
+
     #[test]
-    fn pods_stay_as_long_as_they_tolerate() {
-        let now: Timestamp = "2026-01-01T01:00:00Z".parse().expect("a time");
-        let taints: Vec<Taint> = serde_json::from_value(json!([
-            {"key": "down", "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}, {"key": "x", "effect": "NoSchedule"}]))
-        .expect("taints");
-        let check = |tolerations: serde_json::Value, created: &str, expect: Option<&str>| {
-            let value = json!({"metadata": {"creationTimestamp": created}, "spec": {"containers": [], "tolerations": tolerations}});
-            let pod: Pod = serde_json::from_value(value).expect("a pod");
-            assert_eq!(
-                eviction_time(&pod, &taints, now)
-                    .map(|at| at.to_string())
-                    .as_deref(),
-                expect
-            );
+    fn pods_stay_as_long_as_their_first_matching_tolerations_allow() {
+        let check = |taints: &[&str], tolerations: &[_]| {
+            check(&Vec::from_iter(taints.iter().map(|key| (*key, None))), tolerations, None, -1000)
         };
-        let old = "2026-01-01T00:00:00Z";
-        check(json!([]), old, Some("2026-01-01T01:00:00Z"));
-        check(json!([{"key": "down", "operator": "Exists"}]), old, None);
-        let five_minutes = json!([{"key": "down", "operator": "Exists", "tolerationSeconds": 300}]);
-        check(five_minutes.clone(), old, Some("2026-01-01T01:04:00Z"));
-        check(
-            five_minutes,
-            "2026-01-01T00:59:30Z",
-            Some("2026-01-01T01:04:30Z"),
-        );
+        assert_eq!(check(&[], &[]), None);
+        assert_eq!(check(&["a"], &[]), Some(0));
+        assert_eq!(check(&["a"], &[("a", None)]), None);
+        assert_eq!(check(&["a"], &[("a", Some(8))]), Some(8));
+        assert_eq!(check(&["a"], &[("a", Some(-1))]), Some(0));
+        assert_eq!(check(&["a", "b"], &[("a", None)]), Some(0));
+        assert_eq!(check(&["a", "b"], &[("a", None), ("b", Some(8))]), Some(8));
+        assert_eq!(check(&["a", "b"], &[("a", Some(9)), ("b", Some(8))]), Some(8));
+        assert_eq!(check(&["a"], &[("", None), ("a", Some(8))]), None);
+        assert_eq!(check(&["a"], &[("a", Some(60)), ("a", Some(8))]), Some(60));
+    }
+
+    #[test]
+    fn a_running_timer_keeps_its_deadline() {
+        let both = [("a", Some(40)), ("b", Some(40))];
+        assert_eq!(check(&[("a", None)], &both, Some(5), -1000), Some(5));
+        assert_eq!(check(&[("b", Some(0))], &both, Some(5), -1000), Some(5));
+        assert_eq!(check(&[("c", None)], &both, Some(5), -1000), Some(0));
+        assert_eq!(check(&[("a", None)], &[("a", None)], Some(5), -1000), None);
+        assert_eq!(check(&[], &both, Some(5), -1000), None);
+    }
+
+    #[test]
+    fn only_a_new_leader_counts_from_time_added() {
+        let check = |age, started| check(&[("a", Some(age))], &[("a", Some(300))], None, started);
+        assert_eq!(check(60, -1), Some(240));
+        assert_eq!(check(5000, -1), Some(200), "from when the pod came");
+        assert_eq!(check(5000, -1000), Some(300));
+        assert_eq!(check(-5000, -1), Some(300));
     }
 }

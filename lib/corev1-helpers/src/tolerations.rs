@@ -37,13 +37,13 @@ pub fn pod_tolerates(pod: &Pod, taint: &Taint) -> bool {
 }
 
 /// How long the pod may stay on a node with this `NoExecute` taint: 0 without a toleration, none if forever.
+///
+/// The first toleration that matches counts. Upstream: `GetMatchingTolerations`.
 pub fn toleration_seconds(pod: &Pod, taint: &Taint) -> Option<i64> {
-    let matching = tolerations(pod).iter().filter(|t| tolerates(t, taint));
-    let mut matching = matching.peekable();
-    if matching.peek().is_none() {
-        return Some(0);
+    match tolerations(pod).iter().find(|t| tolerates(t, taint)) {
+        Some(toleration) => Some(toleration.toleration_seconds?.max(0)),
+        None => Some(0),
     }
-    Some(matching.filter_map(|t| t.toleration_seconds).min()?.max(0))
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {

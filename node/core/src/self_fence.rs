@@ -96,7 +96,7 @@ mod tests {
         check(&json!([]), Some(0));
         check(&json!([usual]), Some(300));
         check(&json!([forever]), None);
-        check(&json!([forever, usual]), Some(300));
+        check(&json!([forever, usual]), None);
         check(&json!([{"operator": "Exists"}]), None);
         check(&json!([{"key": UNREACHABLE}]), None);
         check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use api_client::{Change, Kind};
 
+use crate::context::after;
 use crate::support::Meta;
 
 /// Conditions that only the node itself can know.
@@ -94,7 +95,7 @@ impl Heartbeats {
         let last = heard.map_or(node.created(), |heard| heard.max(node.created()));
         // What is promised stays the measure where it is shorter than usual.
         let time_to_return = RENEWAL_GRACE.min(grace / 5 * 2);
-        (last + grace).max(self.started + time_to_return)
+        after(last, grace).max(self.started + time_to_return)
     }
 }
 
@@ -109,11 +110,13 @@ fn lease_beat(lease: &Lease) -> Option<Timestamp> {
 }
 
 /// What is remembered of a node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct NodeHealth {
     pub(super) uid: String,
     /// None before its first look.
     pub(super) was_ready: Option<bool>,
+    /// Whether its pods were marked as not ready since it fell silent.
+    pub(super) are_pods_marked: bool,
 }
 
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {

@@ -8,7 +8,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::health::{condition, ready_status};
-use super::zone_states::{Zone, ZoneStates};
 use crate::support::{Meta, taints};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -23,11 +22,6 @@ const NO_SCHEDULE: [&str; 7] = [
     "node.kubernetes.io/network-unavailable",
     "node.kubernetes.io/unschedulable",
 ];
-/// A zone counts as partly down from this share of its nodes, in percent, and from this number.
-const UNHEALTHY_ZONE_PERCENT: usize = 55;
-const UNHEALTHY_ZONE_NODES: usize = 3;
-/// Larger zones go on evicting, though slowly, even when partly down.
-const LARGE_ZONE_NODES: usize = 50;
 
 /// Whether pods may be driven off a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,39 +34,16 @@ pub(super) enum Eviction {
     Stopped,
 }
 
-impl Eviction {
-    pub(super) fn decide(node: &Node, zone_states: &ZoneStates) -> Self {
-        let Zone { members, down } = zone_states.zone(&zone(node));
-        let partly = down >= UNHEALTHY_ZONE_NODES && down * 100 >= members * UNHEALTHY_ZONE_PERCENT;
-        let eviction = if partly && members <= LARGE_ZONE_NODES {
-            Self::Held
-        } else {
-            Self::Now
-        };
-        eviction.unless_all_are_down(zone_states)
-    }
-
-    pub(super) fn unless_all_are_down(self, zone_states: &ZoneStates) -> Self {
-        match zone_states.all_are_down() {
-            true => Self::Stopped,
-            false => self,
-        }
-    }
-}
-
 /// Region and zone.
+///
+/// Upstream: `GetZoneKey`.
 pub(super) fn zone(node: &Node) -> String {
-    let label = |key: &str| {
-        node.labels()
-            .get(key)
-            .map(String::as_str)
-            .unwrap_or_default()
+    let label = |name: &str| {
+        let prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"];
+        let mut keys = prefixes.iter().map(|prefix| format!("{prefix}/{name}"));
+        keys.find_map(|key| node.labels().get(&key).cloned()).unwrap_or_default()
     };
-    format!(
-        "{}:{}",
-        label("topology.kubernetes.io/region"),
-        label("topology.kubernetes.io/zone")
-    )
+    format!("{}:{}", label("region"), label("zone"))
 }
 
 /// Whether the node already drives pods away because it is down.
@@ -158,10 +129,7 @@ pub(super) fn with_taints(node: &Node, eviction: Eviction, now: Timestamp) -> Op
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use api_client::Change;
     use serde_json::json;
 
     fn node(ready: &str, taints: &[(&str, &str)], more: serde_json::Value) -> Node {
@@ -234,35 +202,5 @@ mod tests {
             Eviction::Now,
             "disk-pressure:NoSchedule",
         );
-    }
-
-    #[test]
-    fn eviction_stops_when_most_are_down() {
-        let zone = |up: usize, down: usize| {
-            let all = (0..up).map(|_| "True").chain((0..down).map(|_| "Unknown"));
-            let mut zone_states = ZoneStates::default();
-            for (number, ready) in all.enumerate() {
-                let mut new = node(ready, &[], json!([]));
-                new.metadata.name = Some(number.to_string());
-                let new = Arc::new(new);
-                // A second time changes nothing.
-                zone_states.apply(&Change::Applied {
-                    old: None,
-                    new: new.clone(),
-                });
-                zone_states.apply(&Change::Applied { old: None, new });
-            }
-            zone_states
-        };
-        let check = |up, down, expect| {
-            assert_eq!(
-                Eviction::decide(&node("Unknown", &[], json!([])), &zone(up, down)),
-                expect
-            )
-        };
-        check(3, 1, Eviction::Now);
-        check(1, 2, Eviction::Now);
-        check(2, 3, Eviction::Held);
-        check(0, 1, Eviction::Stopped);
     }
 }

@@ -2,21 +2,44 @@
 //! least of all when many are down and each is looked at again and again.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use api_client::Change;
 use k8s_openapi::api::core::v1::Node;
 
 use super::health::ready_status;
 use super::taints::zone;
+use crate::options::NodeLifecycleOptions;
 use crate::support::Meta;
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+/// A zone is partly down only from this number of nodes that are down.
+const UNHEALTHY_ZONE_NODES: usize = 3;
 
 /// The nodes of one zone that count.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Zone {
     pub(super) members: usize,
     pub(super) down: usize,
+}
+
+impl Zone {
+    /// The time between two nodes whose pods are evicted; none while no pods are evicted.
+    ///
+    /// If most nodes of a zone are down, the fault is probably between them and the masters. If all are, the zone is lost, and
+    /// its pods move to other zones at the normal rate.
+    ///
+    /// Upstream: `ComputeZoneState` and `setLimiterInZone`.
+    pub(super) fn eviction_pause(self, options: &NodeLifecycleOptions) -> Option<Duration> {
+        let is_partly_down = (UNHEALTHY_ZONE_NODES..self.members).contains(&self.down)
+            && self.down as f64 / self.members as f64 >= options.unhealthy_zone_threshold;
+        let rate = match is_partly_down {
+            false => options.eviction_rate,
+            true if self.members > options.large_cluster_size_threshold => options.secondary_eviction_rate,
+            true => return None,
+        };
+        Duration::try_from_secs_f64(rate.recip()).ok()
+    }
 }
 
 /// See the module.
@@ -64,8 +87,72 @@ impl ZoneStates {
         self.zones.get(name).copied().unwrap_or_default()
     }
 
-    /// There are nodes, and none is up.
+    /// There are nodes that count, and none of them is up.
     pub(super) fn all_are_down(&self) -> bool {
-        self.up == 0 && !self.nodes.is_empty()
+        self.up == 0 && !self.zones.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_rate_of_evictions_follows_the_state_of_the_zone() {
+        // Nodes in the zone, those that are down, and the seconds between two evictions.
+        let table = [
+            (0, 0, Some(10)),
+            (4, 1, Some(10)),
+            (3, 2, Some(10)),
+            (6, 3, Some(10)),
+            (5, 3, None),
+            (20, 11, None),
+            (50, 49, None),
+            (51, 28, Some(10)),
+            (51, 29, Some(100)),
+            (1, 1, Some(10)),
+            (3, 3, Some(10)),
+            (60, 60, Some(10)),
+        ];
+        let mut options = NodeLifecycleOptions::default();
+        for (members, down, expected) in table {
+            let pause = Zone { members, down }.eviction_pause(&options);
+            assert_eq!(pause, expected.map(Duration::from_secs), "{down} of {members}");
+        }
+        options.eviction_rate = 0.0;
+        assert_eq!(Zone::default().eviction_pause(&options), None);
+    }
+
+    fn states(nodes: &[(&str, &Value)]) -> ZoneStates {
+        let mut states = ZoneStates::default();
+        // A second change of a node does not count it twice.
+        for (at, (ready, labels)) in nodes.iter().enumerate().chain(nodes.iter().enumerate()) {
+            let node = json!({"metadata": {"name": at.to_string(), "labels": labels},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            let new = Arc::new(serde_json::from_value(node).expect("a node"));
+            states.apply(&Change::Applied { old: None, new });
+        }
+        states
+    }
+
+    #[test]
+    fn excluded_nodes_do_not_count() {
+        let (plain, excluded) = (&json!({}), &json!({EXCLUDED: ""}));
+        assert!(states(&[("Unknown", plain), ("False", plain)]).all_are_down());
+        assert!(states(&[("Unknown", plain), ("True", excluded)]).all_are_down());
+        assert!(!states(&[("True", plain), ("Unknown", excluded)]).all_are_down());
+        assert!(!states(&[("True", excluded), ("Unknown", excluded)]).all_are_down());
+    }
+
+    #[test]
+    fn the_old_zone_label_comes_first() {
+        let new = &json!({"topology.kubernetes.io/zone": "a"});
+        let old = &json!({"failure-domain.beta.kubernetes.io/zone": "a", "topology.kubernetes.io/zone": "b"});
+        let Zone { members, down } = states(&[("True", new), ("False", old)]).zone(":a");
+        assert_eq!((members, down), (2, 1));
     }
 }

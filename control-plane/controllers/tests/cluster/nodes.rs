@@ -1,10 +1,11 @@
-//! How long it takes until a node that fell silent is noticed, counted from its last heartbeat.
+//! When a silent node is noticed, and what becomes of the pods of nodes that are down or tainted.
 
 use std::time::Duration;
 
+use crate::agent;
 use crate::fixture::Cluster;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
@@ -34,8 +35,8 @@ async fn noticed(cluster: &Cluster, name: &str, last_sign: Timestamp) -> SignedD
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silence_is_noticed_when_its_time_is_over() {
     let cluster = Cluster::start_with(|options| {
-        options.node_monitor_grace_period = GRACE;
-        options.node_startup_grace_period = GRACE;
+        options.node_lifecycle.monitor_grace_period = GRACE;
+        options.node_lifecycle.startup_grace_period = GRACE;
     })
     .await;
     for name in ["leased", "reporting", "unheard"] {
@@ -84,5 +85,69 @@ async fn silence_is_noticed_when_its_time_is_over() {
             "{what}: {silence:#}"
         );
     }
+    cluster.stop().await;
+}
+
+fn has_taint(node: &Node, effect: &str) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| &spec.taints).flatten();
+    taints.any(|taint| taint.effect == effect)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
+    let cluster = Cluster::start_with(|options| options.node_lifecycle.eviction_rate = 5.0).await;
+    let is_up = |node: &Node| node.status.as_ref().is_some_and(|s| s.conditions.is_some());
+    cluster.eventually::<Node>("", agent::NODE, is_up).await;
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        let labels = json!({"topology.kubernetes.io/zone": "lost", "kubernetes.io/os": "linux"});
+        let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+        cluster.create::<Node>(json!({"metadata": {"name": name, "labels": labels}, "status": status})).await;
+    }
+    for name in names {
+        let is_done = |node: &Node| {
+            let mut labels = node.metadata.labels.iter().flatten();
+            has_taint(node, "NoExecute") && labels.any(|(key, _)| key == "beta.kubernetes.io/os")
+        };
+        cluster.eventually::<Node>("", name, is_done).await;
+    }
+    cluster.stop().await;
+}
+
+async fn running_pod(cluster: &Cluster, tolerations: serde_json::Value) {
+    cluster.eventually::<Node>("", agent::NODE, |_| true).await;
+    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true);
+    account.await;
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
+    cluster.create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    cluster.eventually::<Pod>("default", "p", is_ready).await;
+}
+
+fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|s| &s.conditions).flatten();
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_toleration_ends_under_a_taint_without_time_added() {
+    let cluster = Cluster::start().await;
+    running_pod(&cluster, json!([{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}])).await;
+    let tainted = Timestamp::now();
+    let taints = json!({"spec": {"taints": [{"key": "k", "effect": "NoExecute"}]}});
+    cluster.merge::<Node>("", agent::NODE, taints).await;
+    cluster.eventually_gone::<Pod>("default", "p").await;
+    assert!(Timestamp::now().duration_since(tainted) >= SignedDuration::from_secs(1));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pods_stay_ready_on_a_node_that_reports_not_ready() {
+    let cluster = Cluster::start().await;
+    running_pod(&cluster, json!([])).await;
+    let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    cluster.merge_into::<Node>("", agent::NODE, "status", status).await;
+    // The controller marks pods before it taints their node.
+    cluster.eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule")).await;
+    assert!(is_ready(&cluster.client.get(Some("default"), "p").await.expect("there")));
     cluster.stop().await;
 }

@@ -8,7 +8,7 @@ use api_client::{Backend, Call, Client, Informers, Patch, RawEvent, WatchStream}
 use api_machinery::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
-use controllers::{Options, run_all};
+use controllers::{NodeLifecycleOptions, Options, run_all};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -61,7 +61,10 @@ async fn a_node_lives_while_it_renews_although_no_informer_shows_it() {
     let lagging = Arc::new(Lagging(cluster.client.clone(), AtomicUsize::new(0)));
     let options = Options {
         controllers: only("node-lifecycle-controller"),
-        node_monitor_grace_period: Duration::from_millis(100),
+        node_lifecycle: NodeLifecycleOptions {
+            monitor_grace_period: Duration::from_millis(100),
+            ..NodeLifecycleOptions::default()
+        },
         ..Options::default()
     };
     let (informers, stop) = (Informers::new(lagging.clone()), CancellationToken::new());
