@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::NodeAffinity;
 
+use crate::extenders::Extender;
 use crate::resources::ResourceName;
 use crate::spread::Constraint;
 
@@ -21,6 +22,8 @@ pub struct Args {
     pub preemption: PreemptionArgs,
     pub volume_binding: VolumeBindingArgs,
     pub dynamic_resources: DynamicResourcesArgs,
+    /// The same in all profiles. The ignorable ones come last.
+    pub extenders: Vec<Extender>,
 }
 
 /// NodeAffinity.
@@ -96,6 +99,7 @@ impl Default for Args {
     fn default() -> Self {
         let scored = vec![(ResourceName::Cpu, 1), (ResourceName::Memory, 1)];
         Self {
+            extenders: Vec::new(),
             node_affinity: NodeAffinityArgs::default(),
             balanced: scored.iter().map(|(name, _)| name.clone()).collect(),
             node_resources: NodeResourcesArgs {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use api_client::EventType;
+use api_machinery::Status;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::OwnedSemaphorePermit;
@@ -98,14 +99,18 @@ impl Shared {
             },
         };
         let mut stopwatch = Stopwatch::start(pod);
-        let response = self
-            .handle
-            .client
-            .post::<Pod>(pod.key.namespace(), &pod.key.name, "binding", &binding)
-            .await;
+        let response = match crate::extenders::bind(&self.handle_for(pod).args, pod, node).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                let (client, key) = (&self.handle.client, &pod.key);
+                let posted = client.post::<Pod>(key.namespace(), &key.name, "binding", &binding);
+                posted.await.map(drop)
+            }
+            Err(error) => Err(Status::service_unavailable(error.to_string())),
+        };
         stopwatch.lap("Bind", response.is_ok());
         match response {
-            Ok(_) => {
+            Ok(()) => {
                 metrics::scheduled(&waiting);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
                 self.handle_for(pod).recorder.record(

@@ -1,15 +1,17 @@
 //! Upstream's configuration file of the scheduler (`KubeSchedulerConfiguration`, version v1).
 //!
-//! What it says about profiles, plugins, their settings and the backoff holds. What concerns a scheduler that is a process
+//! What it says about profiles, plugins, their settings, extenders and the backoff holds. What concerns a scheduler that is a process
 //! of its own (its kubeconfig, its leader election) has no use here; a warning says so.
 //!
 //! Upstream: `pkg/scheduler/apis/config`.
 
 mod document;
+mod extenders;
 mod plugin_args;
 mod plugin_sets;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_machinery::{FieldError, FieldPath};
@@ -74,10 +76,8 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
             ));
         }
     }
-    if !document.extenders.is_empty() {
-        let detail = "this scheduler calls no extenders; remove them, and schedule the pods that need them with a scheduler of your own";
-        errors.push(FieldError::forbidden(&FieldPath::root("extenders"), detail));
-    }
+    let extenders = extenders::read(&document.extenders, errors);
+    let ignored = extenders::ignored_resources(&document.extenders);
     let mut warnings = document.warnings();
     let backoff = backoff(&document, errors);
     let general = percentage(
@@ -97,7 +97,10 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
     let mut profiles = Vec::new();
     for (at, document) in documents.into_iter().enumerate() {
         let path = list.index(at);
-        let profile = profile(document, general, &path, &mut warnings, errors);
+        let mut profile = profile(document, general, &path, &mut warnings, errors);
+        let args = Arc::make_mut(&mut profile.args);
+        args.extenders.clone_from(&extenders);
+        args.node_resources.ignored.extend(ignored.iter().cloned());
         if !names.insert(profile.name) {
             let path = path.child("schedulerName");
             errors.push(FieldError::duplicate(&path, profile.name));

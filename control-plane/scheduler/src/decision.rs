@@ -1,9 +1,11 @@
-//! The decision about one pod: filters rule nodes out, scores rank the rest, the best wins. Pure.
+//! The decision about one pod: filters rule nodes out, scores rank the rest, the best wins. Pure, except for the calls of
+//! extenders.
 //!
 //! Upstream: `pkg/scheduler/schedule_one.go`.
 
 use crate::cluster_events::ClusterEvents;
 use crate::equivalence_cache::{EquivalenceCache, EquivalenceClass};
+use crate::extenders::{self, Filtered};
 use crate::filters::{Diagnosis, Filters, PluginRejection};
 use crate::fit_error::FitError;
 use crate::framework::{Cycle, Rejection, Task};
@@ -14,6 +16,13 @@ use crate::ranking;
 
 /// Clusters up to this size are looked at whole.
 const MIN_FEASIBLE_NODES: usize = 100;
+/// An extender does not say what would change its mind.
+const EXTENDER_EVENTS: ClusterEvents = ClusterEvents::NODE
+    .or(ClusterEvents::POD_DELETED)
+    .or(ClusterEvents::POD_ASSIGNED)
+    .or(ClusterEvents::POD_LABELS)
+    .or(ClusterEvents::STORAGE)
+    .or(ClusterEvents::DEVICES);
 
 /// What becomes of a pod that no node took.
 #[derive(Default)]
@@ -68,15 +77,16 @@ pub fn schedule(
         Some(_) => equivalence_cache.uncached(cycle.pod, &profile.args),
         None => equivalence_cache.class(cycle.pod, &profile.args),
     };
-    let (feasible, examined) = feasible_nodes(cycle, profile, &filters, class, start);
-    stopwatch.lap("Filter", filters.error().is_none());
-    if let Some(error) = filters.error() {
-        let mut failure = Box::<Failure>::default();
-        failure.error.aborted = Some(error.into());
-        return Err(failure);
-    }
+    let found = find_nodes(cycle, profile, &filters, class, start);
+    stopwatch.lap("Filter", found.is_ok());
+    let (Filtered { nodes: feasible, rejected }, examined) = found?;
     if feasible.is_empty() {
-        let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty();
+        let is_extended = extenders::may_reject(cycle);
+        if is_extended {
+            diagnosis.nodes = rejected;
+            diagnosis.events = diagnosis.events.or(EXTENDER_EVENTS);
+        }
+        let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty() && !is_extended;
         if let Some(error) = class.fit_error(cycle.cluster).filter(|_| is_simple) {
             return Err(Box::new(Failure {
                 error: error.clone(),
@@ -143,6 +153,37 @@ fn fits(
                 .is_none_or(|trial| filters.rejection(&trial).is_none()))
 }
 
+/// The nodes that filters and extenders accept, and how many nodes were looked at. A nominated node is tried alone first.
+fn find_nodes<'a>(
+    cycle: Cycle<'a>,
+    profile: &Profile,
+    filters: &Filters<'a>,
+    class: &mut EquivalenceClass,
+    start: usize,
+) -> Result<(Filtered<'a>, usize), Box<Failure>> {
+    let aborted = |error: &dyn std::fmt::Display| {
+        Box::new(Failure {
+            error: FitError::aborted(error),
+            ..Failure::default()
+        })
+    };
+    let extended = |nodes| match filters.error() {
+        Some(error) => Err(aborted(&error)),
+        None => extenders::filter(cycle, nodes).map_err(|error| aborted(&error)),
+    };
+    let nominated_node = cycle.cluster.nominated.node_of(&cycle.pod.key);
+    if let Some(node) = nominated_node.and_then(|name| cycle.cluster.node(name))
+        && filters.only.as_ref().is_none_or(|o| o.contains(&node.name))
+        && fits(cycle, filters, class, node)
+        && let Ok(found) = extended(vec![node])
+        && !found.nodes.is_empty()
+    {
+        return Ok((found, 0));
+    }
+    let (feasible, examined) = feasible_nodes(cycle, profile, filters, class, start);
+    Ok((extended(feasible)?, examined))
+}
+
 /// Looks at nodes until enough of them fit; returns these, and how many it has looked at.
 fn feasible_nodes<'a>(
     cycle: Cycle<'a>,
@@ -152,13 +193,6 @@ fn feasible_nodes<'a>(
     start: usize,
 ) -> (Vec<&'a NodeInfo>, usize) {
     let cluster = cycle.cluster;
-    let nominated_node = cluster.nominated.node_of(&cycle.pod.key);
-    if let Some(node) = nominated_node.and_then(|name| cluster.node(name))
-        && filters.only.as_ref().is_none_or(|o| o.contains(&node.name))
-        && fits(cycle, filters, class, node)
-    {
-        return (vec![node], 0);
-    }
     if let Some(names) = &filters.only {
         let named = names.iter().filter_map(|name| cluster.node(name));
         let fitting = named.filter(|node| fits(cycle, filters, class, node));

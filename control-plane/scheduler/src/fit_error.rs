@@ -54,6 +54,13 @@ impl FitError {
 }
 
 impl FitError {
+    pub fn aborted(error: &dyn std::fmt::Display) -> Self {
+        Self {
+            aborted: Some(error.to_string().into()),
+            ..Self::default()
+        }
+    }
+
     /// The node that was chosen could not be reserved.
     pub fn of_reservation(pod: &PodInfo, by: &'static str, rejection: Rejection) -> Self {
         let row = FILTERS.iter().find(|row| row.name == by);

@@ -3,7 +3,7 @@
 //! The decision is pure (`decision` and `plugins/`: pod and cluster in, node or reasons out). `cache` mirrors what the
 //! decision needs, `queue` holds what waits, `state` has both. Effects are in `scheduler`, in `binding` and `failure`
 //! (what follows a decision), and in the tasks that plugins ask for. A plugin is one file and one row in `plugins.rs`;
-//! `framework` says what a row is. It knows the API through `api-client` only.
+//! `framework` says what a row is. It knows the API through `api-client` only. Only `extenders` has effects within a decision.
 //!
 //! One thread decides. Informers and bindings run elsewhere, and send it their changes (`inbox`).
 //! No decision looks at all pods: the number of pods that a selector
@@ -24,6 +24,7 @@ mod decision;
 mod devices;
 mod equivalence_cache;
 mod event_handlers;
+mod extenders;
 mod failure;
 mod filters;
 mod fit_error;

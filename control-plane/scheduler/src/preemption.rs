@@ -1,5 +1,5 @@
 //! Preemption (DefaultPreemption): a pod that fits nowhere may evict pods of lower priority. Everything here is pure
-//! except for the eviction at its end.
+//! except for the calls of extenders, and the eviction at its end.
 //!
 //! Upstream: `pkg/scheduler/framework/preemption`.
 
@@ -14,6 +14,7 @@ mod victims;
 pub use budgets::{Budgets, watch};
 pub use nominated::Nominator;
 pub use priorities::Priorities;
+pub use victims::Candidate;
 
 use crate::args::PreemptionArgs;
 use crate::filters::{Diagnosis, Filters};
@@ -21,7 +22,6 @@ use crate::fit_error::FitError;
 use crate::framework::{Cycle, PostFilterResult, Rejection};
 use crate::metrics::{PREEMPTIONS, VICTIMS};
 use crate::node_info::NodeInfo;
-use victims::Candidate;
 
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
@@ -98,6 +98,7 @@ fn choose<'a>(
             break;
         }
     }
+    let found = crate::extenders::review_victims(cycle, found).map_err(|error| FitError::aborted(&error))?;
     let best = found.into_iter().min_by_key(Candidate::harm);
     best.ok_or_else(|| FitError::of(&why_not, None))
 }

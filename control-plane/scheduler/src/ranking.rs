@@ -58,6 +58,7 @@ pub fn best<'a>(
     for (row, weight, score) in &others {
         add(row, *weight, nodes.iter().map(|node| score(node)).collect());
     }
+    crate::extenders::add_scores(cycle, nodes, &mut totals);
     let highest = totals.iter().max();
     let first = totals.iter().position(|total| Some(total) == highest);
     nodes[first.unwrap_or(0)]

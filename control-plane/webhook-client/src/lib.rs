@@ -1,4 +1,5 @@
-//! webhook-client: calls to servers that the API server's own configuration names: webhooks by a kubeconfig, and OIDC issuers.
+//! webhook-client: calls to servers that a master's own configuration names: webhooks by a kubeconfig, OIDC issuers, and
+//! scheduler extenders.
 //!
 //! It knows no kind of review. Webhooks that API objects name are called by `admission`, through the dialer.
 //!
@@ -6,10 +7,12 @@
 
 mod cache;
 mod client;
+mod extender;
 mod kubeconfig;
 mod webhook;
 
 pub use cache::ResponseCache;
 pub use client::{CallError, HttpsClient};
+pub use extender::{ExtenderClient, ExtenderTls};
 pub use reqwest::Url;
 pub use webhook::Webhook;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::extenders::ExtenderDocument;
+
 /// The whole file.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -19,7 +21,7 @@ pub struct Document {
     pub pod_initial_backoff_seconds: Option<i64>,
     pub pod_max_backoff_seconds: Option<i64>,
     #[serde(default)]
-    pub extenders: Vec<Value>,
+    pub extenders: Vec<ExtenderDocument>,
     // For a scheduler that is a process of its own.
     parallelism: Option<Value>,
     leader_election: Option<Value>,

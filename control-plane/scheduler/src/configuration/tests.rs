@@ -127,7 +127,7 @@ fn errors_name_the_field_and_what_would_be_right() {
     let text = r"
 percentageOfNodesToScore: 200
 podInitialBackoffSeconds: 20
-extenders: [{urlPrefix: 'http://example.com'}]
+extenders: [{urlPrefix: 'example.com', prioritizeVerb: p, preemptVerb: p, httpTimeout: soon, managedResources: [{name: cpu}]}]
 profiles:
 - plugins:
     filtr: {}
@@ -157,7 +157,11 @@ profiles:
     let expected = [
         "percentageOfNodesToScore: Invalid value: 200: not in valid range [0-100]",
         "podMaxBackoffSeconds: Invalid value: 10: must be greater than or equal to podInitialBackoffSeconds",
-        "extenders: Forbidden: this scheduler calls no extenders",
+        "extenders[0].managedResources[0].name: Invalid value",
+        "extenders[0].weight: Invalid value: 0: must have a positive weight",
+        "extenders[0].preemptVerb: Forbidden: needs nodeCacheCapable",
+        "extenders[0].httpTimeout: Invalid value",
+        "urlPrefix: expected a URL",
         r#"profiles[0].plugins: Unsupported value: "filtr": supported values: "preEnqueue""#,
         r#"profiles[0].plugins.score.enabled[0].name: Unsupported value: "NodeResourcesFitt": supported values: "#,
         "score.enabled[1].weight: Invalid value: 3000000000: not in valid range [0, 2147483647]",

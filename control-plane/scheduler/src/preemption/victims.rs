@@ -31,7 +31,13 @@ fn age(pod: &PodInfo) -> Age {
     (started.is_none(), started)
 }
 
-impl Candidate<'_> {
+impl<'a> Candidate<'a> {
+    /// None without victims.
+    pub fn new(node: &'a NodeInfo, mut victims: Vec<Arc<PodInfo>>, broken_budgets: usize) -> Option<Self> {
+        victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
+        (!victims.is_empty()).then_some(Self { node, victims, broken_budgets })
+    }
+
     /// Less is better: broken budgets, the highest priority among the victims, the sum of their priorities, their number; then the
     /// node whose most important victim is the youngest.
     pub fn harm(&self) -> (usize, i32, i64, usize, Reverse<Age>) {
@@ -87,16 +93,9 @@ pub fn select<'a>(
     for pod in others {
         spare(pod);
     }
-    if victims.is_empty() {
+    Candidate::new(node, victims, broken_budgets).ok_or_else(|| {
         let name = &node.name;
-        let why = format!("expected at least one victim pod on node \"{name}\"");
-        return Err(Rejection::unresolvable(why));
-    }
-    victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
-    Ok(Candidate {
-        node,
-        victims,
-        broken_budgets,
+        Rejection::unresolvable(format!("expected at least one victim pod on node \"{name}\""))
     })
 }
 
