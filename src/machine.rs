@@ -17,6 +17,14 @@ pub fn node_name() -> Result<String> {
     Ok(name.trim().to_lowercase())
 }
 
+/// The IANA name of the machine's time zone; `UTC` if it has none.
+pub fn time_zone() -> String {
+    let zone = jiff::tz::TimeZone::try_system().ok();
+    let name = zone.as_ref().and_then(|zone| zone.iana_name());
+    let name = name.filter(|name| *name != "Etc/UTC" && jiff::tz::TimeZone::get(name).is_ok());
+    name.unwrap_or("UTC").to_owned()
+}
+
 /// Whether this machine is the one with that address.
 pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)

@@ -436,6 +436,8 @@ pub(crate) fn options(
         autoscaling: config.autoscaling.clone(),
         cluster_cidrs: blocks.collect(),
         cluster_domain: settings.cluster_domain,
+        is_test_cluster: config.test.is_some(),
+        cron_time_zone: settings.cron_time_zone,
         node_cidr_mask_ipv4: settings.node_cidr_mask_ipv4,
         node_cidr_mask_ipv6: settings.node_cidr_mask_ipv6,
         service_lb: settings.service_lb,

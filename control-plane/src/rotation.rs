@@ -57,6 +57,7 @@ impl Rotation {
                 self.options.send_if_modified(|held| {
                     let differs = held.root_ca_pem != options.root_ca_pem
                         || held.cluster_cidrs != options.cluster_cidrs
+                        || held.cron_time_zone != options.cron_time_zone
                         || held.service_lb != options.service_lb
                         || held.load_balancer_pool != options.load_balancer_pool;
                     *held = options;

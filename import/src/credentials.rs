@@ -28,7 +28,7 @@ pub enum CredentialsError {
 pub struct Credentials {
     /// Name and content of each file of `DATA_DIR/server/tls`; the CA first.
     pub files: Vec<(&'static str, String)>,
-    pub(crate) is_k3s: bool,
+    pub is_k3s: bool,
     /// Those of the old API server's certificate.
     names: BTreeSet<String>,
     /// Service-account keys that were trusted, and are no longer.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use cluster_settings::{ClusterSettings, Values, joined};
+use cluster_settings::{CRON_TIME_ZONE, ClusterSettings, Values, joined};
 use masters::settings;
 
 use super::{AgentArgs, Component, ServerArgs, host_name};
@@ -50,6 +50,9 @@ pub struct NetworkArgs {
     /// Unused address of the masters' subnet at which one of them serves the API; it moves when that master fails.
     #[arg(long, value_name = "IP")]
     pub api_vip: Option<IpAddr>,
+    /// Time zone of CronJobs without spec.timeZone, such as Europe/Berlin [default: the cluster's, or this machine's in a new cluster].
+    #[arg(long, value_name = "ZONE")]
+    cronjob_time_zone: Option<String>,
 }
 
 impl AgentArgs {
@@ -90,7 +93,13 @@ impl ServerArgs {
 
     /// The cluster's settings as far as this machine knows them. Refuses flags that contradict them.
     pub fn expected_settings(&self) -> anyhow::Result<ClusterSettings> {
-        Ok(settings::expected(&self.master_options())?)
+        // Only a new cluster is made from these values. An existing one keeps its zone.
+        let mut options = self.master_options();
+        options
+            .settings
+            .entry(CRON_TIME_ZONE.into())
+            .or_insert_with(machine::time_zone);
+        Ok(settings::expected(&options)?)
     }
 
     /// Where the advertise address is looked for: in the cluster's primary family.
@@ -137,6 +146,7 @@ impl ServerArgs {
             ("service-node-port-range", flags.service_node_port_range),
             ("api-vip", flags.api_vip.map(|vip| vip.to_string())),
             ("load-balancer-pool", flags.load_balancer_pool),
+            (CRON_TIME_ZONE, flags.cronjob_time_zone),
         ];
         let values = values.into_iter();
         values

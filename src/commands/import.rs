@@ -42,7 +42,15 @@ fn import(args: &ImportArgs) -> Result<()> {
             .into_iter()
             .chain(survey.local_class())
             .try_for_each(put)?;
-        let settings = survey.conclude(&credentials, &args.settings())?;
+        let mut given = args.settings();
+        // k3s runs its controllers on the host, and kubeadm in a pod, whose zone is UTC.
+        if credentials.is_k3s {
+            given.insert(
+                cluster_settings::CRON_TIME_ZONE.into(),
+                crate::machine::time_zone(),
+            );
+        }
+        let settings = survey.conclude(&credentials, &given)?;
         let report = Report {
             survey: &survey,
             credentials: &credentials,

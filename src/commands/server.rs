@@ -239,7 +239,7 @@ async fn open(args: &ServerArgs, identified: &Identified, server: &Path) -> Resu
     masters::complete_take_over(server)?;
     let options = args.master_options();
     let bootstrap = masters::begin(&options, server, &member).await?;
-    let settings = settings::expected(&options)?;
+    let settings = args.expected_settings()?;
     settings::check_address(&options, &settings, identified.advertise_address)?;
     let expected = watch::channel(settings.clone()).1;
     let pki = control_plane::certificates(&control_plane_config(args, identified, &expected, 0))?;

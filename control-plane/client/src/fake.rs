@@ -76,14 +76,16 @@ impl ObjectReader for Objects {
 
     fn changed_since(&self, group: &str, plural: &str, since: Option<u64>) -> ChangedObjects {
         let revisions = self.revisions.lock();
-        let changed = revisions
-            .iter()
-            .filter(|((g, p, _, _), revision)| g == group && p == plural && since < Some(**revision));
+        let changed = revisions.iter().filter(|((g, p, _, _), revision)| {
+            g == group && p == plural && since < Some(**revision)
+        });
         let objects = changed.map(|((_, _, namespace, name), revision)| ChangedObject {
             namespace: namespace.clone(),
             name: name.clone(),
             revision: *revision,
-            json: self.get(group, plural, namespace, name).map(|object| object.to_string().into()),
+            json: self
+                .get(group, plural, namespace, name)
+                .map(|object| object.to_string().into()),
         });
         ChangedObjects {
             revision: self.changes.load(Ordering::Acquire),

@@ -31,10 +31,14 @@ const SKEW: Duration = Duration::from_millis(100);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let cron_jobs = context.informer::<CronJob>();
     let jobs = context.informer::<Job>();
-    let (keys, clock) = (queue.clone(), context.clock.clone());
+    let (keys, clock, options) = (
+        queue.clone(),
+        context.clock.clone(),
+        context.options.clone(),
+    );
     cron_jobs.on_change(move |change| {
         let key = ObjectKey::of(change.object().as_ref());
-        match first_run_of_new_schedule(change, clock()) {
+        match first_run_of_new_schedule(change, &options.cron_time_zone, clock()) {
             Some(next) => keys.add_after(key, until(clock(), next) + SKEW),
             None => keys.add(key),
         }
@@ -59,15 +63,25 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 /// A new schedule is first looked at when it is next due. Otherwise the edit would start a job for a time in the past.
-fn first_run_of_new_schedule(change: &Change<CronJob>, now: Timestamp) -> Option<Timestamp> {
-    let Change::Applied { old: Some(old), new } = change else {
+fn first_run_of_new_schedule(
+    change: &Change<CronJob>,
+    default_zone: &str,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let Change::Applied {
+        old: Some(old),
+        new,
+    } = change
+    else {
         return None;
     };
     if (&old.spec.schedule, &old.spec.time_zone) == (&new.spec.schedule, &new.spec.time_zone) {
         return None;
     }
-    let zone = new.spec.time_zone.as_deref().map_or(Ok(TimeZone::UTC), TimeZone::get);
-    Schedule::parse(&new.spec.schedule, zone.ok()?).ok()?.after(now)
+    let zone = TimeZone::get(new.spec.time_zone.as_deref().unwrap_or(default_zone));
+    Schedule::parse(&new.spec.schedule, zone.ok()?)
+        .ok()?
+        .after(now)
 }
 
 struct CronJobController {
@@ -187,11 +201,7 @@ impl CronJobController {
         Ok(())
     }
 
-    async fn start_due(
-        &self,
-        key: &ObjectKey,
-        cron_job: &mut CronJob,
-    ) -> Outcome {
+    async fn start_due(&self, key: &ObjectKey, cron_job: &mut CronJob) -> Outcome {
         let spec = cron_job.spec.clone();
         if cron_job.is_deleting() || spec.suspend == Some(true) {
             return Ok(());
@@ -234,17 +244,15 @@ impl CronJobController {
 
     fn schedule(&self, cron_job: &CronJob) -> Option<Schedule> {
         let spec = &cron_job.spec;
-        let zone = match &spec.time_zone {
-            None => TimeZone::UTC,
-            Some(name) => match TimeZone::get(name) {
-                Ok(zone) => zone,
-                Err(error) => {
-                    let message = format!("invalid timeZone: \"{name}\": {error}");
-                    self.event(cron_job, EventType::Warning, "UnknownTimeZone", message);
-                    return None;
-                }
-            },
-        };
+        let name = spec
+            .time_zone
+            .as_ref()
+            .unwrap_or(&self.context.options.cron_time_zone);
+        let zone = TimeZone::get(name).inspect_err(|error| {
+            let message = format!("invalid timeZone: \"{name}\": {error}");
+            self.event(cron_job, EventType::Warning, "UnknownTimeZone", message);
+        });
+        let zone = zone.ok()?;
         if spec.schedule.contains("TZ") {
             let message = format!(
                 "CRON_TZ or TZ used in schedule {} is not officially supported, see \
@@ -318,7 +326,9 @@ impl CronJobController {
         for reference in active {
             // By its reference: the informer may not have seen the job yet.
             let mut job = Job::default();
-            job.metadata.namespace.clone_from(&cron_job.metadata.namespace);
+            job.metadata
+                .namespace
+                .clone_from(&cron_job.metadata.namespace);
             (job.metadata.name, job.metadata.uid) = (reference.name, reference.uid);
             self.delete(cron_job, &job).await?;
         }
@@ -327,7 +337,13 @@ impl CronJobController {
     }
 
     async fn create(&self, cron_job: &mut CronJob, at: Timestamp, schedule: &Schedule) -> Outcome {
-        let job = due::job(cron_job, at, schedule.zone());
+        // As upstream, the job's annotation shows the time in UTC unless the CronJob names a zone.
+        let zone = cron_job
+            .spec
+            .time_zone
+            .as_ref()
+            .map_or(TimeZone::UTC, |_| schedule.zone().clone());
+        let job = due::job(cron_job, at, &zone);
         let namespace = cron_job.namespace().to_owned();
         let created = match self.context.client.create(Some(&namespace), &job).await {
             Ok(created) => {
@@ -387,10 +403,14 @@ mod tests {
             Arc::new(serde_json::from_value::<CronJob>(cron_job).expect("a cron job"))
         };
         let first_run = |old: Option<&str>, new| {
-            let change = Change::Applied { old: old.map(with), new: with(new) };
-            first_run_of_new_schedule(&change, Timestamp::UNIX_EPOCH).map(|at| at.as_second())
+            let change = Change::Applied {
+                old: old.map(with),
+                new: with(new),
+            };
+            first_run_of_new_schedule(&change, "Etc/GMT-1", Timestamp::UNIX_EPOCH)
+                .map(|at| at.as_second())
         };
-        assert_eq!(first_run(Some("0 3 * * *"), "0 5 * * *"), Some(5 * 3600));
+        assert_eq!(first_run(Some("0 3 * * *"), "0 5 * * *"), Some(4 * 3600));
         assert_eq!(first_run(Some("0 5 * * *"), "0 5 * * *"), None);
         assert_eq!(first_run(None, "0 5 * * *"), None);
     }

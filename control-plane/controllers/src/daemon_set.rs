@@ -121,14 +121,22 @@ impl Controller for DaemonSetController {
         };
         // The status is written even if pods could not be made, for example under a quota.
         let pods = self.pods(&set, &selector).await?;
-        let reported = self.report(key, &set, &self.by_node(&set, &pods), &hash, acts).await;
+        let reported = self
+            .report(key, &set, &self.by_node(&set, &pods), &hash, acts)
+            .await;
         acted.and(reported)?;
         self.clean_up_history(&set, &history, &current, &pods).await
     }
 }
 
 impl DaemonSetController {
-    async fn update_pods(&self, key: &ObjectKey, set: &DaemonSet, selector: &Selector, hash: &str) -> Outcome {
+    async fn update_pods(
+        &self,
+        key: &ObjectKey,
+        set: &DaemonSet,
+        selector: &Selector,
+        hash: &str,
+    ) -> Outcome {
         let by_node = self.by_node(set, &self.pods(set, selector).await?);
         self.manage(key, set, &by_node, hash).await?;
         if self.expectations.satisfied(key) && update::is_rolling(set) {
@@ -193,7 +201,11 @@ impl DaemonSetController {
             let Some(name) = target_node(pod) else {
                 continue;
             };
-            by_node.entry(name.to_owned()).or_default().pods.push(pod.clone());
+            by_node
+                .entry(name.to_owned())
+                .or_default()
+                .pods
+                .push(pod.clone());
         }
         by_node
     }
@@ -216,7 +228,12 @@ impl DaemonSetController {
             }
             let (event_type, reason, kind, action) = match has_failed {
                 true => (EventType::Warning, "FailedDaemonPod", "failed", "kill"),
-                false => (EventType::Normal, "SucceededDaemonPod", "succeeded", "delete"),
+                false => (
+                    EventType::Normal,
+                    "SucceededDaemonPod",
+                    "succeeded",
+                    "delete",
+                ),
             };
             let (namespace, name) = (pod.namespace(), pod.name());
             let message = format!(
@@ -313,8 +330,12 @@ impl DaemonSetController {
                 })
         };
         // Old revisions that pods still use stay, and count towards the limit.
-        let old_in_use = history.iter().filter(|r| r.uid() != current.uid() && used(r));
-        let limit = limit.saturating_sub(crate::support::count(old_in_use.count())).max(0);
+        let old_in_use = history
+            .iter()
+            .filter(|r| r.uid() != current.uid() && used(r));
+        let limit = limit
+            .saturating_sub(crate::support::count(old_in_use.count()))
+            .max(0);
         truncate_history(&self.context.client, history, limit, used).await
     }
 

@@ -46,7 +46,7 @@ mod volumes;
 pub use certificates::MASTER_NAMES;
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
-    AddressBlock, AutoscalingOptions, InvalidAddressBlock, NodeLifecycleOptions, Options, SignAccountToken,
-    SigningAuthority, SigningError,
+    AddressBlock, AutoscalingOptions, InvalidAddressBlock, NodeLifecycleOptions, Options,
+    SignAccountToken, SigningAuthority, SigningError,
 };
 pub use runtime::run_all;

@@ -68,7 +68,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let (counted, recorder) = (zone_states.clone(), context.recorder.clone());
     nodes.on_change(move |change| {
         if let Change::Deleted(node) = change {
-            let message = format!("Node {0} event: Removing Node {0} from Controller", node.name());
+            let message = format!(
+                "Node {0} event: Removing Node {0} from Controller",
+                node.name()
+            );
             recorder.record(node, EventType::Normal, "RemovingNode", message);
         }
         counted.lock().apply(change);
@@ -234,7 +237,10 @@ impl NodeLifecycle {
         let labels = missing_labels(node);
         if !labels.is_empty() {
             let patch = Patch::Strategic(json!({"metadata": {"labels": labels}}));
-            self.context.client.patch::<Node>(None, node.name(), "", &patch).await?;
+            self.context
+                .client
+                .patch::<Node>(None, node.name(), "", &patch)
+                .await?;
         }
         Ok(())
     }
@@ -320,7 +326,11 @@ impl NodeLifecycle {
         let pause = SignedDuration::try_from(pause).unwrap_or(SignedDuration::MAX);
         let mut last = self.last_eviction.lock();
         // A time in the future is from before the clock was set back.
-        match last.get(&zone).filter(|last| **last <= now + MONITOR_PERIOD).map(|last| after(*last, pause)) {
+        match last
+            .get(&zone)
+            .filter(|last| **last <= now + MONITOR_PERIOD)
+            .map(|last| after(*last, pause))
+        {
             Some(allowed) if allowed > now => Eviction::Later(allowed),
             _ => {
                 last.insert(zone, now);

@@ -136,8 +136,12 @@ impl Default for NodeLifecycleOptions {
 pub struct Options {
     /// Which of them run.
     pub controllers: ControllerList,
+    /// The node of a test cluster has its master's address, and gets a serving certificate for it.
+    pub is_test_cluster: bool,
     /// The DNS domain of Services.
     pub cluster_domain: String,
+    /// The IANA name of the time zone of CronJobs that name none.
+    pub cron_time_zone: String,
     /// Pod addresses are cut out of these, one block per node and address family.
     pub cluster_cidrs: Vec<AddressBlock>,
     /// Size of a node's block in bits, for IPv4 and IPv6.
@@ -170,7 +174,9 @@ impl Default for Options {
         Self {
             controllers: ControllerList::default(),
             health: Health::default(),
+            is_test_cluster: false,
             cluster_domain: "cluster.local".into(),
+            cron_time_zone: "UTC".into(),
             cluster_cidrs: Vec::new(),
             node_cidr_mask_ipv4: 24,
             node_cidr_mask_ipv6: 64,

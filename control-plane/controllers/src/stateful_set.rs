@@ -196,7 +196,9 @@ impl StatefulSetController {
             .labels
             .get_or_insert_default()
             .insert(REVISION_HASH.into(), revision.into());
-        let mut existing = claims::of_pod(set, &pod).into_iter().filter_map(|claim| self.claims.get(&ObjectKey::of(&claim)));
+        let mut existing = claims::of_pod(set, &pod)
+            .into_iter()
+            .filter_map(|claim| self.claims.get(&ObjectKey::of(&claim)));
         if existing.any(|claim| claims::goes_with_former_pod(set, &pod, &claim)) {
             // No error: the other pods of a parallel set do not wait for the garbage collector.
             self.queue.add_after(ObjectKey::of(set), STALE_CLAIM_RETRY);

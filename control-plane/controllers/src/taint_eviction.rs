@@ -40,7 +40,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pending = deadlines.clone();
     pods.on_change(move |change| {
         let Change::Applied { new, .. } = change else {
-            pending.lock().remove(&ObjectKey::of(change.object().as_ref()));
+            pending
+                .lock()
+                .remove(&ObjectKey::of(change.object().as_ref()));
             return;
         };
         let node = placed.get(&ObjectKey::new("", node_name(new)));
@@ -71,7 +73,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
-    taints(node).iter().filter(|taint| taint.effect == "NoExecute")
+    taints(node)
+        .iter()
+        .filter(|taint| taint.effect == "NoExecute")
 }
 
 /// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
@@ -111,7 +115,9 @@ impl Controller for TaintEviction {
             }
             return Ok(());
         };
-        self.deadlines.lock().insert(key.clone(), (pod.uid().to_owned(), at));
+        self.deadlines
+            .lock()
+            .insert(key.clone(), (pod.uid().to_owned(), at));
         if at > now {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
@@ -177,7 +183,8 @@ fn deadline(
     started: Timestamp,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let limits = || no_execute(node).filter_map(|taint| Some((taint, toleration_seconds(pod, taint)?)));
+    let limits =
+        || no_execute(node).filter_map(|taint| Some((taint, toleration_seconds(pod, taint)?)));
     let shortest = limits().map(|(_, seconds)| seconds).min()?;
     if shortest == 0 {
         return Some(now);
@@ -188,8 +195,13 @@ fn deadline(
     let scheduled = condition(pod, "PodScheduled").and_then(|c| c.last_transition_time.as_ref());
     let scheduled = scheduled.map_or(pod.created(), |time| time.0);
     let deadlines = limits().map(|(taint, seconds)| {
-        let added = taint.time_added.as_ref().filter(|_| now < started + HANDOVER);
-        let since = added.map(|added| added.0.max(scheduled)).filter(|since| *since < started);
+        let added = taint
+            .time_added
+            .as_ref()
+            .filter(|_| now < started + HANDOVER);
+        let since = added
+            .map(|added| added.0.max(scheduled))
+            .filter(|since| *since < started);
         after(since.unwrap_or(now), SignedDuration::from_secs(seconds))
     });
     deadlines.min().map(|at| after_outage(at, started))
@@ -213,11 +225,18 @@ mod tests {
     }
 
     /// Taints with their ages; tolerations with their seconds. Times are seconds from now.
-    fn check(taints: &[(&str, Option<i64>)], tolerations: &[(&str, Option<i64>)], known: Option<i64>, started: i64) -> Option<i64> {
+    fn check(
+        taints: &[(&str, Option<i64>)],
+        tolerations: &[(&str, Option<i64>)],
+        known: Option<i64>,
+        started: i64,
+    ) -> Option<i64> {
         let taints = taints.iter().map(|(key, age)| {
             json!({"key": key, "effect": "NoExecute", "timeAdded": age.map(|age| Time(at(NOW - age)))})
         });
-        let taints: Vec<_> = taints.chain([json!({"key": "x", "effect": "NoSchedule"})]).collect();
+        let taints: Vec<_> = taints
+            .chain([json!({"key": "x", "effect": "NoSchedule"})])
+            .collect();
         let tolerations = tolerations.iter();
         let tolerations: Vec<_> = tolerations
             .map(|(key, seconds)| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds}))
@@ -226,14 +245,25 @@ mod tests {
         let pod = json!({"spec": {"containers": [], "tolerations": tolerations},
             "status": {"conditions": [{"type": "PodScheduled", "status": "True", "lastTransitionTime": Time(at(NOW - 100))}]}});
         let pod = serde_json::from_value(pod).expect("a pod");
-        let found = deadline(&pod, &node, known.map(|known| at(NOW + known)), at(NOW + started), at(NOW));
+        let found = deadline(
+            &pod,
+            &node,
+            known.map(|known| at(NOW + known)),
+            at(NOW + started),
+            at(NOW),
+        );
         found.map(|at| at.as_second() - NOW)
     }
 
     #[test]
     fn pods_stay_as_long_as_their_first_matching_tolerations_allow() {
         let check = |taints: &[&str], tolerations: &[_]| {
-            check(&Vec::from_iter(taints.iter().map(|key| (*key, None))), tolerations, None, -1000)
+            check(
+                &Vec::from_iter(taints.iter().map(|key| (*key, None))),
+                tolerations,
+                None,
+                -1000,
+            )
         };
         assert_eq!(check(&[], &[]), None);
         assert_eq!(check(&["a"], &[]), Some(0));
@@ -242,7 +272,10 @@ mod tests {
         assert_eq!(check(&["a"], &[("a", Some(-1))]), Some(0));
         assert_eq!(check(&["a", "b"], &[("a", None)]), Some(0));
         assert_eq!(check(&["a", "b"], &[("a", None), ("b", Some(8))]), Some(8));
-        assert_eq!(check(&["a", "b"], &[("a", Some(9)), ("b", Some(8))]), Some(8));
+        assert_eq!(
+            check(&["a", "b"], &[("a", Some(9)), ("b", Some(8))]),
+            Some(8)
+        );
         assert_eq!(check(&["a"], &[("", None), ("a", Some(8))]), None);
         assert_eq!(check(&["a"], &[("a", Some(60)), ("a", Some(8))]), Some(60));
     }

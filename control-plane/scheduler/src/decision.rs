@@ -79,7 +79,13 @@ pub fn schedule(
     };
     let found = find_nodes(cycle, profile, &filters, class, start);
     stopwatch.lap("Filter", found.is_ok());
-    let (Filtered { nodes: feasible, rejected }, examined) = found?;
+    let (
+        Filtered {
+            nodes: feasible,
+            rejected,
+        },
+        examined,
+    ) = found?;
     if feasible.is_empty() {
         let is_extended = extenders::may_reject(cycle);
         if is_extended {

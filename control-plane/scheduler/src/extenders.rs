@@ -22,8 +22,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::preemption::Candidate;
 use messages::{
-    BindingArgs, BindingResult, FilterResult, HostPriority, MetaPod, MetaVictims, NodeArgs, PreemptionArgs,
-    PreemptionResult,
+    BindingArgs, BindingResult, FilterResult, HostPriority, MetaPod, MetaVictims, NodeArgs,
+    PreemptionArgs, PreemptionResult,
 };
 
 /// The highest score that an extender gives a node.
@@ -83,7 +83,8 @@ fn called_for<'a>(
     verb: fn(&Verbs) -> &Option<String>,
 ) -> impl Iterator<Item = (&'a Extender, &'a str)> {
     let all = args.extenders.iter();
-    let with_verb = all.filter_map(move |extender| Some((extender, verb(&extender.verbs).as_deref()?)));
+    let with_verb =
+        all.filter_map(move |extender| Some((extender, verb(&extender.verbs).as_deref()?)));
     with_verb.filter(|(extender, _)| extender.is_interested(pod))
 }
 
@@ -95,8 +96,14 @@ pub fn may_reject(cycle: Cycle<'_>) -> bool {
 }
 
 /// Upstream: `findNodesThatPassExtenders`.
-pub fn filter<'a>(cycle: Cycle<'a>, nodes: Vec<&'a NodeInfo>) -> Result<Filtered<'a>, ExtenderError> {
-    let mut all = Filtered { nodes, rejected: Vec::new() };
+pub fn filter<'a>(
+    cycle: Cycle<'a>,
+    nodes: Vec<&'a NodeInfo>,
+) -> Result<Filtered<'a>, ExtenderError> {
+    let mut all = Filtered {
+        nodes,
+        rejected: Vec::new(),
+    };
     for (extender, verb) in called_for(cycle.args, cycle.pod, |verbs| &verbs.filter) {
         if all.nodes.is_empty() {
             break;
@@ -112,28 +119,44 @@ pub fn filter<'a>(cycle: Cycle<'a>, nodes: Vec<&'a NodeInfo>) -> Result<Filtered
 
 /// Adds the extenders' points to the `totals` of the nodes. An extender that fails gives none.
 pub fn add_scores(cycle: Cycle<'_>, nodes: &[&NodeInfo], totals: &mut [i64]) {
-    let calls = called_for(cycle.args, cycle.pod, |verbs| &verbs.prioritize).map(|(extender, verb)| async move {
-        let args = NodeArgs::new(cycle.pod, nodes, extender.has_node_cache);
-        let priorities = extender.call::<Option<Vec<HostPriority>>>(verb, &args).await;
-        let priorities = priorities.inspect_err(|error| tracing::warn!(%error, "scheduler extender gave no scores"));
-        (extender.weight, priorities.ok().flatten().unwrap_or_default())
-    });
+    let calls = called_for(cycle.args, cycle.pod, |verbs| &verbs.prioritize).map(
+        |(extender, verb)| async move {
+            let args = NodeArgs::new(cycle.pod, nodes, extender.has_node_cache);
+            let priorities = extender
+                .call::<Option<Vec<HostPriority>>>(verb, &args)
+                .await;
+            let priorities = priorities
+                .inspect_err(|error| tracing::warn!(%error, "scheduler extender gave no scores"));
+            (
+                extender.weight,
+                priorities.ok().flatten().unwrap_or_default(),
+            )
+        },
+    );
     let calls: Vec<_> = calls.collect();
     if calls.is_empty() {
         return;
     }
     for (weight, priorities) in block_on(join_all(calls)) {
-        let scores: HashMap<_, _> = priorities.iter().map(|one| (one.host.as_str(), one.score)).collect();
+        let scores: HashMap<_, _> = priorities
+            .iter()
+            .map(|one| (one.host.as_str(), one.score))
+            .collect();
         for (node, total) in nodes.iter().zip(&mut *totals) {
             let score = scores.get(node.name.as_str()).copied().unwrap_or(0);
-            let points = score.saturating_mul(weight).saturating_mul(MAX_SCORE / MAX_EXTENDER_SCORE);
+            let points = score
+                .saturating_mul(weight)
+                .saturating_mul(MAX_SCORE / MAX_EXTENDER_SCORE);
             *total = total.saturating_add(points);
         }
     }
 }
 
 /// Lets extenders drop candidates of a preemption, or change their victims. Upstream: `callExtenders`.
-pub fn review_victims<'a>(cycle: Cycle<'a>, mut candidates: Vec<Candidate<'a>>) -> Result<Vec<Candidate<'a>>, ExtenderError> {
+pub fn review_victims<'a>(
+    cycle: Cycle<'a>,
+    mut candidates: Vec<Candidate<'a>>,
+) -> Result<Vec<Candidate<'a>>, ExtenderError> {
     for (extender, verb) in called_for(cycle.args, cycle.pod, |verbs| &verbs.preempt) {
         if candidates.is_empty() {
             break;
@@ -168,15 +191,27 @@ fn reported(error: Option<String>) -> Result<(), ExtenderError> {
 impl Extender {
     fn is_interested(&self, pod: &PodInfo) -> bool {
         let specs = pod.spec().into_iter();
-        let containers = specs.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let containers = specs.flat_map(|spec| {
+            spec.containers
+                .iter()
+                .chain(spec.init_containers.iter().flatten())
+        });
         let resources = containers.flat_map(|container| &container.resources);
-        let mut amounts = resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
+        let mut amounts =
+            resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
         self.managed_resources.is_empty()
-            || amounts.any(|amounts| self.managed_resources.iter().any(|name| amounts.contains_key(name)))
+            || amounts.any(|amounts| {
+                self.managed_resources
+                    .iter()
+                    .any(|name| amounts.contains_key(name))
+            })
     }
 
     /// None for the error of an ignorable extender.
-    fn unless_ignored<T>(&self, outcome: Result<T, ExtenderError>) -> Result<Option<T>, ExtenderError> {
+    fn unless_ignored<T>(
+        &self,
+        outcome: Result<T, ExtenderError>,
+    ) -> Result<Option<T>, ExtenderError> {
         match outcome {
             Err(error) if self.is_ignorable => {
                 tracing::warn!(extender = self.name, %error, "skipped an ignorable scheduler extender");
@@ -186,7 +221,11 @@ impl Extender {
         }
     }
 
-    async fn call<T: DeserializeOwned>(&self, verb: &str, args: &impl Serialize) -> Result<T, ExtenderError> {
+    async fn call<T: DeserializeOwned>(
+        &self,
+        verb: &str,
+        args: &impl Serialize,
+    ) -> Result<T, ExtenderError> {
         let call = async {
             let body = self.client.post(verb, serde_json::to_vec(args)?).await?;
             Ok(messages::decode(&body)?)
@@ -198,19 +237,36 @@ impl Extender {
         })
     }
 
-    async fn filter<'a>(&self, verb: &str, pod: &PodInfo, nodes: &[&'a NodeInfo]) -> Result<Filtered<'a>, ExtenderError> {
-        let mut result: FilterResult = self.call(verb, &NodeArgs::new(pod, nodes, self.has_node_cache)).await?;
+    async fn filter<'a>(
+        &self,
+        verb: &str,
+        pod: &PodInfo,
+        nodes: &[&'a NodeInfo],
+    ) -> Result<Filtered<'a>, ExtenderError> {
+        let mut result: FilterResult = self
+            .call(verb, &NodeArgs::new(pod, nodes, self.has_node_cache))
+            .await?;
         reported(result.error.take())?;
-        let mut left: BTreeMap<&str, &NodeInfo> = nodes.iter().map(|node| (node.name.as_str(), *node)).collect();
+        let mut left: BTreeMap<&str, &NodeInfo> = nodes
+            .iter()
+            .map(|node| (node.name.as_str(), *node))
+            .collect();
         let mut accepted = Vec::new();
         for name in result.accepted(self.has_node_cache) {
             match left.remove(name) {
                 Some(node) => accepted.push(node),
                 None if accepted.iter().any(|node| node.name == name) => {}
-                None => return Err(ExtenderError::UnknownNode(self.name.clone(), name.to_owned())),
+                None => {
+                    return Err(ExtenderError::UnknownNode(
+                        self.name.clone(),
+                        name.to_owned(),
+                    ));
+                }
             }
         }
-        let rejected = left.into_values().filter_map(|node| Some((node, result.rejection(&node.name)?)));
+        let rejected = left
+            .into_values()
+            .filter_map(|node| Some((node, result.rejection(&node.name)?)));
         Ok(Filtered {
             nodes: accepted,
             rejected: rejected.collect(),
@@ -224,7 +280,9 @@ impl Extender {
         candidates: &[Candidate<'a>],
     ) -> Result<Vec<Candidate<'a>>, ExtenderError> {
         let victims = candidates.iter().map(|candidate| {
-            let pods = candidate.victims.iter().map(|victim| MetaPod { uid: victim.uid.clone() });
+            let pods = candidate.victims.iter().map(|victim| MetaPod {
+                uid: victim.uid.clone(),
+            });
             let victims = MetaVictims {
                 pods: Some(pods.collect()),
                 broken_budgets: candidate.broken_budgets,
@@ -241,11 +299,22 @@ impl Extender {
             let Some(node) = nodes.find(|node| node.name == name) else {
                 return Err(ExtenderError::UnknownNode(self.name.clone(), name));
             };
-            let find = |victim: &MetaPod| node.pods.values().find(|pod| pod.uid == victim.uid).cloned();
+            let find = |victim: &MetaPod| {
+                node.pods
+                    .values()
+                    .find(|pod| pod.uid == victim.uid)
+                    .cloned()
+            };
             let pods: Option<Vec<_>> = victims.pods.iter().flatten().map(find).collect();
-            let candidate = pods.and_then(|pods| Candidate::new(node, pods, victims.broken_budgets));
+            let candidate =
+                pods.and_then(|pods| Candidate::new(node, pods, victims.broken_budgets));
             candidate.ok_or_else(|| ExtenderError::UnknownVictims(self.name.clone(), name))
         };
-        result.victims.into_iter().flatten().map(candidate).collect()
+        result
+            .victims
+            .into_iter()
+            .flatten()
+            .map(candidate)
+            .collect()
     }
 }

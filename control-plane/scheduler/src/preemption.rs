@@ -98,7 +98,8 @@ fn choose<'a>(
             break;
         }
     }
-    let found = crate::extenders::review_victims(cycle, found).map_err(|error| FitError::aborted(&error))?;
+    let found = crate::extenders::review_victims(cycle, found)
+        .map_err(|error| FitError::aborted(&error))?;
     let best = found.into_iter().min_by_key(Candidate::harm);
     best.ok_or_else(|| FitError::of(&why_not, None))
 }

@@ -65,7 +65,10 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Vec<u8>, CallError> 
     send_with_limit(request, RESPONSE_BYTES_LIMIT).await
 }
 
-pub(crate) async fn send_with_limit(request: RequestBuilder, limit_bytes: usize) -> Result<Vec<u8>, CallError> {
+pub(crate) async fn send_with_limit(
+    request: RequestBuilder,
+    limit_bytes: usize,
+) -> Result<Vec<u8>, CallError> {
     let mut response = request.send().await?;
     if !response.status().is_success() {
         return Err(CallError::Status(response.status().as_u16()));
@@ -74,7 +77,10 @@ pub(crate) async fn send_with_limit(request: RequestBuilder, limit_bytes: usize)
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         if body.len() > limit_bytes {
-            return Err(CallError::Response(format!("larger than {} MiB", limit_bytes >> 20)));
+            return Err(CallError::Response(format!(
+                "larger than {} MiB",
+                limit_bytes >> 20
+            )));
         }
     }
     Ok(body)

@@ -139,11 +139,17 @@ pub(crate) fn identity(
     (key_field, key): (&str, &[u8]),
 ) -> Result<Arc<dyn ResolvesClientCert>, ConfigError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).flatten().collect();
-    require(!chain.is_empty(), certificate_field, "expected a certificate in PEM")?;
+    require(
+        !chain.is_empty(),
+        certificate_field,
+        "expected a certificate in PEM",
+    )?;
     let key = PrivateKeyDer::from_pem_slice(key).ok();
     let key = key.and_then(|key| rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).ok());
     let key = key.ok_or_else(|| ConfigError::field(key_field, "expected a private key in PEM"))?;
-    Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
+    Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+        chain, key,
+    ))))
 }
 
 /// The context, cluster or user of a name; without a name, the only one.

@@ -14,8 +14,9 @@ const RANGES: [(&str, [&str; 2]); 2] = [
 ];
 
 /// The settings that a running cluster can change at will.
-const CHANGEABLE: [&str; 7] = [
+const CHANGEABLE: [&str; 8] = [
     "api-vip",
+    crate::CRON_TIME_ZONE,
     "network-backend",
     "disable-kube-proxy",
     "disable-network-policy",

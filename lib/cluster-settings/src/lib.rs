@@ -1,4 +1,4 @@
-//! The settings that hold for a whole cluster: its address ranges and how its network is made. Pure.
+//! The settings that hold for a whole cluster: its address ranges, how its network is made, and its time zone. Pure.
 //!
 //! Flags, `cluster.json`, the store and the ConfigMap for nodes all have them as [`Values`].
 
@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 
 /// Settings as text, by the names of their flags. Lists are joined by commas. What 0.2 lacks is left out while it has its default.
 pub type Values = BTreeMap<String, String>;
+
+/// The flag of [`ClusterSettings::cron_time_zone`].
+pub const CRON_TIME_ZONE: &str = "cronjob-time-zone";
 
 /// A setting that is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +64,8 @@ pub struct ClusterSettings {
     pub load_balancer_pool: Vec<RangeInclusive<IpAddr>>,
     /// The address that moves between the masters.
     pub api_vip: Option<IpAddr>,
+    /// The IANA name of the time zone of CronJobs without `spec.timeZone`.
+    pub cron_time_zone: String,
 }
 
 impl ClusterSettings {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use jiff::tz::TimeZone;
 
 use crate::change::families;
 use crate::values::range_text;
@@ -58,6 +59,13 @@ impl ClusterSettings {
     }
 
     pub(crate) fn validate(&self) -> Result<(), Invalid> {
+        let zone = &self.cron_time_zone;
+        if !TimeZone::get(zone).is_ok_and(|zone| !zone.is_unknown()) {
+            return refuse(
+                crate::CRON_TIME_ZONE,
+                format!("{zone:?} is not a time zone such as Europe/Berlin"),
+            );
+        }
         if families(&self.cluster_cidrs) != self.families() {
             let (pods, services) = (joined(&self.cluster_cidrs), joined(&self.service_cidrs));
             let why = format!(

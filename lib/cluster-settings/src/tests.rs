@@ -123,3 +123,19 @@ fn every_setting_in_use_blocks_a_rollback_to_0_2() {
     let settings = new("cluster-domain=a disable=coredns network-backend=auto").unwrap();
     assert_eq!(joined(settings.unknown_to_0_2()), "disable");
 }
+
+#[test]
+fn the_time_zone_of_cron_jobs_stays_until_a_flag_changes_it() {
+    assert_eq!(new("").unwrap().cron_time_zone, "UTC");
+    let (tokyo, none) = (values("cronjob-time-zone=Asia/Tokyo"), Values::new());
+    let changed = new("").unwrap().with_flags(&tokyo, &none).unwrap();
+    assert_eq!(
+        changed.with_flags(&none, &none).unwrap().cron_time_zone,
+        "Asia/Tokyo"
+    );
+    let error = new("cronjob-time-zone=Tokio").unwrap_err().to_string();
+    assert!(
+        error.starts_with(r#"--cronjob-time-zone: "Tokio" is not a time zone"#),
+        "{error}"
+    );
+}

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
-use crate::{ClusterSettings, Invalid, NetworkBackend, Values, joined, refuse};
+use crate::{CRON_TIME_ZONE, ClusterSettings, Invalid, NetworkBackend, Values, joined, refuse};
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("auto", NetworkBackend::Auto),
@@ -15,8 +15,9 @@ const BACKENDS: [(&str, NetworkBackend); 5] = [
     ("none", NetworkBackend::None),
 ];
 
-const DEFAULTS: [(&str, &str); 9] = [
+const DEFAULTS: [(&str, &str); 10] = [
     ("api-vip", ""),
+    (CRON_TIME_ZONE, "UTC"),
     ("node-cidr-mask-size-ipv4", "24"),
     ("node-cidr-mask-size-ipv6", "64"),
     ("network-backend", "auto"),
@@ -132,6 +133,7 @@ impl TryFrom<Values> for ClusterSettings {
             dns: runs("coredns"),
             service_lb: runs("servicelb"),
             node_ports: one(values, "service-node-port-range", ports_are, ports)?,
+            cron_time_zone: text(values, CRON_TIME_ZONE).to_owned(),
             api_vip: match text(values, "api-vip") {
                 "" => None,
                 _ => Some(one(values, "api-vip", "an IP address", |a| a.parse().ok())?),
@@ -181,6 +183,7 @@ impl From<ClusterSettings> for Values {
             ("disable", joined(disabled.map(|part| part.0))),
             ("service-node-port-range", range_text(&all.node_ports)),
             ("api-vip", joined(all.api_vip)),
+            (CRON_TIME_ZONE, all.cron_time_zone),
             ("load-balancer-pool", joined(all.load_balancer_pool.iter().map(range_text))),
         ];
         let values = values.into_iter();

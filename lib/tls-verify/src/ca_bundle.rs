@@ -4,7 +4,9 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -51,7 +53,10 @@ impl CaVerifier {
             true => (SYSTEM.clone(), CaBundleError::NoSystemRoots),
             false => {
                 let certificates = CertificateDer::pem_slice_iter(bundle).flatten();
-                (Arc::new(TrustedCas::new(certificates)), CaBundleError::NoCertificate)
+                (
+                    Arc::new(TrustedCas::new(certificates)),
+                    CaBundleError::NoCertificate,
+                )
             }
         };
         if cas.is_empty() {
@@ -71,7 +76,8 @@ impl ServerCertVerifier for CaVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.cas.verify(end_entity, intermediates, Usage::Server, now)?;
+        self.cas
+            .verify(end_entity, intermediates, Usage::Server, now)?;
         let leaf = Normalized::new(end_entity, &[CERTIFICATE_POLICIES]);
         let leaf = leaf.ok_or(CertificateError::BadEncoding)?;
         verify_server_name(&ParsedCertificate::try_from(&leaf.copy)?, server_name)?;
@@ -84,7 +90,12 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls12_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -93,7 +104,12 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls13_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -49,7 +49,9 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Ce
         Ok(Some(listed)) => listed.value.any || listed.value.client_auth,
         Err(_) => false,
     };
-    permits.then_some(()).ok_or(CertificateError::InvalidPurpose)
+    permits
+        .then_some(())
+        .ok_or(CertificateError::InvalidPurpose)
 }
 
 /// Only a certificate of version 1 may sign others without saying that it is a CA's.
@@ -66,7 +68,11 @@ impl TrustedCas {
             let (der, mut anchor) = (der.into_owned(), RootCertStore::empty());
             anchor.add(der.clone()).ok()?;
             let subject = parse(&der).ok()?.subject().as_raw().to_vec();
-            Some(Ca { der, subject, anchor })
+            Some(Ca {
+                der,
+                subject,
+                anchor,
+            })
         });
         Self {
             cas: cas.collect(),
@@ -102,7 +108,10 @@ impl TrustedCas {
         }
         check_usage(&parsed, usage)?;
         let mut issuers = vec![parsed.issuer().as_raw().to_vec()];
-        let copy = Normalized::new(leaf, &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES, BASIC_CONSTRAINTS]);
+        let copy = Normalized::new(
+            leaf,
+            &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES, BASIC_CONSTRAINTS],
+        );
         let mut chain = vec![copy.ok_or(CertificateError::BadEncoding)?];
         for der in intermediates {
             if let Ok(parsed) = parse(der)
@@ -110,7 +119,10 @@ impl TrustedCas {
                 && check_usage(&parsed, usage).is_ok()
             {
                 issuers.push(parsed.issuer().as_raw().to_vec());
-                chain.extend(Normalized::new(der, &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES]));
+                chain.extend(Normalized::new(
+                    der,
+                    &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES],
+                ));
             }
         }
         let mut outcome = Err(CertificateError::UnknownIssuer.into());
@@ -120,7 +132,13 @@ impl TrustedCas {
         outcome
     }
 
-    fn verify_under(&self, ca: &Ca, chain: &[Normalized<'_>], usage: Usage, now: UnixTime) -> Result<(), Error> {
+    fn verify_under(
+        &self,
+        ca: &Ca,
+        chain: &[Normalized<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
         let parsed = parse(&ca.der)?;
         if !may_sign(&parsed) {
             return Err(CertificateError::UnknownIssuer.into());
@@ -128,32 +146,63 @@ impl TrustedCas {
         let constraints = parsed.basic_constraints().ok().flatten();
         let path_length = constraints.and_then(|constraints| constraints.value.path_len_constraint);
         // webpki does not show the path that it has built, so it gets no more intermediates than the CA allows.
-        let intermediates = chain[1..].iter().take(path_length.map_or(usize::MAX, |length| length as usize));
-        let intermediates: Vec<_> = intermediates.map(|certificate| certificate.copy.clone()).collect();
-        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms.all;
+        let intermediates = chain[1..]
+            .iter()
+            .take(path_length.map_or(usize::MAX, |length| length as usize));
+        let intermediates: Vec<_> = intermediates
+            .map(|certificate| certificate.copy.clone())
+            .collect();
+        let algorithms = aws_lc_rs::default_provider()
+            .signature_verification_algorithms
+            .all;
         let algorithms = algorithms.iter().map(|algorithm| OverOriginals {
             algorithm: *algorithm,
             certificates: chain,
         });
         let algorithms: Vec<_> = algorithms.collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|a| a as _).collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|a| a as _).collect();
         // The copies have no extended key usage, so this also verifies clients.
         let leaf = ParsedCertificate::try_from(&chain[0].copy)?;
-        verify_server_cert_signed_by_trust_anchor(&leaf, &ca.anchor, &intermediates, now, &algorithms)?;
-        Ok(check_trusted(&parsed, usage, self.checks_validity.then_some(now))?)
+        verify_server_cert_signed_by_trust_anchor(
+            &leaf,
+            &ca.anchor,
+            &intermediates,
+            now,
+            &algorithms,
+        )?;
+        Ok(check_trusted(
+            &parsed,
+            usage,
+            self.checks_validity.then_some(now),
+        )?)
     }
 }
 
 /// What webpki checks of other certificates, but not of a trusted one.
-fn check_trusted(certificate: &X509Certificate<'_>, usage: Usage, now: Option<UnixTime>) -> Result<(), CertificateError> {
+fn check_trusted(
+    certificate: &X509Certificate<'_>,
+    usage: Usage,
+    now: Option<UnixTime>,
+) -> Result<(), CertificateError> {
     let validity = certificate.validity();
     match now.map(|now| i64::try_from(now.as_secs()).unwrap_or(i64::MAX)) {
-        Some(now) if now < validity.not_before.timestamp() => return Err(CertificateError::NotValidYet),
+        Some(now) if now < validity.not_before.timestamp() => {
+            return Err(CertificateError::NotValidYet);
+        }
         Some(now) if now > validity.not_after.timestamp() => return Err(CertificateError::Expired),
         _ => {}
     }
-    let mut critical = certificate.extensions().iter().filter(|extension| extension.critical);
-    match critical.any(|e| matches!(e.parsed_extension(), ParsedExtension::UnsupportedExtension { .. })) {
+    let mut critical = certificate
+        .extensions()
+        .iter()
+        .filter(|extension| extension.critical);
+    match critical.any(|e| {
+        matches!(
+            e.parsed_extension(),
+            ParsedExtension::UnsupportedExtension { .. }
+        )
+    }) {
         true => Err(CertificateError::UnhandledCriticalExtension),
         false => check_usage(certificate, usage),
     }

@@ -95,7 +95,10 @@ impl<'a> Normalized<'a> {
 pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
     let all = Vec::from_iter(0..=ExtensionId::MAX);
     let normalized = Normalized::new(certificate, &all);
-    normalized.map_or_else(|| CertificateDer::from(&certificate[..]), |normalized| normalized.copy)
+    normalized.map_or_else(
+        || CertificateDer::from(&certificate[..]),
+        |normalized| normalized.copy,
+    )
 }
 
 /// Asked about a copy, it verifies the original.

@@ -52,7 +52,12 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls12_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -61,7 +66,12 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls13_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -68,7 +68,12 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls12_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -80,7 +85,12 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
+        verify_tls13_signature(
+            message,
+            &with_parsable_key(certificate),
+            signature,
+            &self.algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,7 +1,7 @@
 //! What a cluster uses that an older version would ignore: one row each.
 
 use anyhow::{Result, ensure};
-use cluster_settings::ClusterSettings;
+use cluster_settings::{CRON_TIME_ZONE, ClusterSettings};
 use kube::Client;
 use serde_json::Value;
 
@@ -11,6 +11,7 @@ use crate::version::Version;
 const V0_2: Version = Version::new(0, 2, 0);
 const V0_3: Version = Version::new(0, 3, 0);
 const V0_4: Version = Version::new(0, 4, 0);
+const V0_5: Version = Version::new(0, 5, 0);
 /// Before 0.4, a leader ignores responses that take longer.
 const MAX_ROUND_TRIP_MS_OF_0_3: u64 = 100;
 
@@ -124,6 +125,14 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
     }
     if is_lost(&V0_4) {
         lost.extend(needs_0_4(client).await?);
+    }
+    if is_lost(&V0_5) && get(client, SETTINGS).await?["data"][CRON_TIME_ZONE].is_string() {
+        let cron_jobs = get(client, "/apis/batch/v1/cronjobs").await?;
+        if items(&cron_jobs, "/items").any(|cron_job| !has(cron_job, "/spec/timeZone")) {
+            lost.push(format!(
+                "--{CRON_TIME_ZONE}, for CronJobs without spec.timeZone"
+            ));
+        }
     }
     ensure!(
         lost.is_empty(),

@@ -13,7 +13,10 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         .partition(|resource| resource.text(&["name"]).contains('/'));
     // Some APIs list only subresources. Their parent gets an entry without kind and verbs, which clients do not show.
     let mut parents: Vec<Value> = Vec::new();
-    let mut known: BTreeSet<&str> = resources.iter().map(|resource| resource.text(&["name"])).collect();
+    let mut known: BTreeSet<&str> = resources
+        .iter()
+        .map(|resource| resource.text(&["name"]))
+        .collect();
     for part in &subresources {
         let (parent, _) = part.text(&["name"]).split_once('/').unwrap_or_default();
         if known.insert(parent) {
@@ -60,7 +63,12 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         put("subresources", of(plural).into());
         Value::Object(entry)
     };
-    resources.iter().copied().chain(&parents).map(whole).collect()
+    resources
+        .iter()
+        .copied()
+        .chain(&parents)
+        .map(whole)
+        .collect()
 }
 
 #[cfg(test)]
@@ -92,9 +100,14 @@ mod tests {
     #[test]
     fn subresources_without_a_parent_get_an_empty_one() {
         let part = |name: &str| json!({"name": name, "namespaced": true, "kind": "List", "verbs": ["get"]});
-        let found = aggregated("g", "v1", &json!({"resources": [part("pods/a"), part("pods/b")]}));
+        let found = aggregated(
+            "g",
+            "v1",
+            &json!({"resources": [part("pods/a"), part("pods/b")]}),
+        );
         let kind = json!({"group": "g", "version": "v1", "kind": "List"});
-        let parts = ["a", "b"].map(|name| json!({"subresource": name, "responseKind": kind, "verbs": ["get"]}));
+        let parts = ["a", "b"]
+            .map(|name| json!({"subresource": name, "responseKind": kind, "verbs": ["get"]}));
         let expect = json!([{"resource": "pods", "responseKind": {"group": "", "version": "", "kind": ""},
             "scope": "Namespaced", "singularResource": "", "subresources": parts}]);
         assert_eq!(json!(found), expect);

@@ -21,7 +21,9 @@ pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
         .unwrap_or_default();
     accepted.split(',').any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
-        let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
+        let weight = weight
+            .split_once('=')
+            .and_then(|(_, q)| q.trim().parse::<f32>().ok());
         name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
     })
 }
@@ -66,7 +68,8 @@ mod tests {
             ("gzip; q=0.000", false),
             ("identity", false),
         ] {
-            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
+            let headers =
+                HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
             assert_eq!(is_accepted(&headers), expected, "{header}");
         }
     }

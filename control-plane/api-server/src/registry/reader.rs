@@ -113,7 +113,9 @@ impl ObjectReader for CacheReader {
 
     fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects {
         let cache = self.cache(group, plural);
-        cache.map_or_else(ChangedObjects::default, |cache| cache.changed_since(revision))
+        cache.map_or_else(ChangedObjects::default, |cache| {
+            cache.changed_since(revision)
+        })
     }
 
     async fn get_latest(

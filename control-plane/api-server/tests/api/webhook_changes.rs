@@ -149,10 +149,14 @@ async fn a_webhook_can_turn_an_eviction_into_a_dry_run() {
     let mut webhook = server.webhook("drain.example.com", &["/pods"]);
     webhook["rules"][0]["resources"] = json!(["pods/eviction"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
-    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     cluster.post(&format!("{PODS}/p/eviction"), &eviction).await;
     assert_eq!(server.take().len(), 1);
     let path = format!("{PODS}/p");
     let stays = cluster.ask(Verb::Get, &path, MERGE, &Value::Null).await;
-    assert_eq!(stays.expect("the pod stays")["metadata"]["deletionTimestamp"], Value::Null);
+    assert_eq!(
+        stays.expect("the pod stays")["metadata"]["deletionTimestamp"],
+        Value::Null
+    );
 }

@@ -38,7 +38,10 @@ pub(super) async fn impersonated(
     let questions = questions(&wanted, names);
     if let Err(plain) = authorization.require_all(user, &questions).await {
         // A caller that may impersonate this user with the plain verb learns which group or extra it lacks.
-        let uses_plain_verb = authorization.require_all(user, &questions[..1]).await.is_ok();
+        let uses_plain_verb = authorization
+            .require_all(user, &questions[..1])
+            .await
+            .is_ok();
         return Err(rejection.filter(|_| !uses_plain_verb).unwrap_or(plain));
     }
     drop(questions);

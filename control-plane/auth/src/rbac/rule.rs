@@ -374,29 +374,44 @@ mod tests {
     /// Otherwise a user could grant more than the user holds.
     #[test]
     fn a_rule_allows_every_request_that_a_covered_rule_allows() {
-        let resources = ["*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t"];
+        let resources = [
+            "*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t",
+        ];
         let names: [&[&str]; 3] = [&[], &["x"], &["x", ""]];
         let all: Vec<PolicyRule> = (resources.iter())
-            .flat_map(|resource| names.map(|names| json!([{"verbs": ["get"], "apiGroups": [""],
-                "resources": [resource], "resourceNames": names}])))
+            .flat_map(|resource| {
+                names.map(|names| {
+                    json!([{"verbs": ["get"], "apiGroups": [""],
+                "resources": [resource], "resourceNames": names}])
+                })
+            })
             .flat_map(rules)
             .collect();
         let parts = ["a", "b"].map(|resource| ["", "s", "*", "s/t"].map(|sub| (resource, sub)));
-        let queries = parts.as_flattened().iter().flat_map(|&(resource, subresource)| {
-            ["", "x", "y"].map(|name| AccessQuery {
-                verb: "get",
-                resource,
-                subresource,
-                name,
-                is_resource: true,
-                ..AccessQuery::default()
-            })
-        });
+        let queries = parts
+            .as_flattened()
+            .iter()
+            .flat_map(|&(resource, subresource)| {
+                ["", "x", "y"].map(|name| AccessQuery {
+                    verb: "get",
+                    resource,
+                    subresource,
+                    name,
+                    is_resource: true,
+                    ..AccessQuery::default()
+                })
+            });
         let queries: Vec<_> = queries.collect();
-        for (held, wanted) in all.chunks(1).flat_map(|held| all.chunks(1).map(move |w| (held, w))) {
+        for (held, wanted) in all
+            .chunks(1)
+            .flat_map(|held| all.chunks(1).map(move |w| (held, w)))
+        {
             let is_covered = missing_permissions(held, wanted).is_empty();
             assert!(is_covered || held != wanted, "{held:?}");
-            for query in queries.iter().filter(|query| is_covered && wanted[0].allows(query)) {
+            for query in queries
+                .iter()
+                .filter(|query| is_covered && wanted[0].allows(query))
+            {
                 assert!(held[0].allows(query), "{held:?} {wanted:?} {query:?}");
             }
         }

@@ -61,8 +61,15 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     let nodes = context.informer::<Node>();
     nodes.add_index(BY_CLAIMED_NAME, claimed_names);
     let names = Arc::new(Mutex::new(Reservations::default()));
-    let reserved = names.clone();
+    let (reserved, waiting, keys) = (names.clone(), requests.clone(), queue.clone());
     nodes.on_change(move |change| {
+        if signer == KUBELET_SERVING && may_free_names(change) {
+            let pending = waiting
+                .list()
+                .into_iter()
+                .filter(|request| !is_issued(request));
+            pending.for_each(|request| keys.add(ObjectKey::of(request.as_ref())));
+        }
         if let Change::Deleted(node) = change {
             reserved.lock().release(node.name());
         }
@@ -78,6 +85,16 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
         names,
         queue: queue.clone(),
     })
+}
+
+/// Whether a pending request may be approved after this change of a Node.
+fn may_free_names(change: &Change<Node>) -> bool {
+    match change {
+        Change::Applied { old, new } => old.as_ref().is_some_and(|old| {
+            old.labels() != new.labels() || claimed_names(old) != claimed_names(new)
+        }),
+        Change::Deleted(_) => true,
+    }
 }
 
 struct Approval {
@@ -187,10 +204,13 @@ impl Approval {
         }
         let node = node_name(parsed).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
         // The node may register, and post its addresses, after it has asked.
-        let node = node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
+        let node =
+            node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
         let warn = |reason: &str, message: String| {
             let message = format!("Certificate request {}: {message}", request.name());
-            self.context.recorder.record(&node, EventType::Warning, reason, message);
+            self.context
+                .recorder
+                .record(&node, EventType::Warning, reason, message);
         };
         let omitted = self.review(&node, parsed).map_err(|objection| {
             if !matches!(objection, Objection::NotListed(_)) {
@@ -202,16 +222,26 @@ impl Approval {
         let mut request = request.clone();
         if !omitted.is_empty() {
             let names: Vec<_> = omitted.iter().map(|taken| taken.name.as_str()).collect();
-            self.add_condition(&mut request, NAMES_OMITTED, "NamesOfOthers", &names.join(" "));
+            self.add_condition(
+                &mut request,
+                NAMES_OMITTED,
+                "NamesOfOthers",
+                &names.join(" "),
+            );
         }
         for taken in omitted {
-            warn("ServingCertificateNameOmitted", format!("{taken}, and is left out"));
+            warn(
+                "ServingCertificateNameOmitted",
+                format!("{taken}, and is left out"),
+            );
         }
         self.approve(&request, SERVING).await
     }
 
     fn review(&self, node: &Node, parsed: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
-        let masters = self.config_maps.get(&ObjectKey::new("kube-system", MASTER_NAMES));
+        let masters = self
+            .config_maps
+            .get(&ObjectKey::new("kube-system", MASTER_NAMES));
         let api = self.endpoints.get(&ObjectKey::new("default", "kubernetes"));
         let subsets = api.iter().flat_map(|api| &api.subsets).flatten();
         let api_addresses = subsets.flat_map(|subset| &subset.addresses).flatten();
@@ -220,6 +250,7 @@ impl Approval {
         let ranges = specs.flat_map(|spec| &spec.cidrs).flatten();
         let known = KnownNames {
             cluster_domain: &self.context.options.cluster_domain,
+            all_nodes_are_on_masters: self.context.options.is_test_cluster,
             masters: masters.and_then(|map| map.data.clone()).unwrap_or_default(),
             api_addresses: api_addresses.map(|address| address.ip.clone()).collect(),
             service_ranges: ranges.filter_map(|range| range.parse().ok()).collect(),
@@ -253,7 +284,13 @@ impl Approval {
         Ok(())
     }
 
-    fn add_condition(&self, request: &mut CertificateSigningRequest, kind: &str, reason: &str, message: &str) {
+    fn add_condition(
+        &self,
+        request: &mut CertificateSigningRequest,
+        kind: &str,
+        reason: &str,
+        message: &str,
+    ) {
         let now = Some(Time(self.context.now()));
         request
             .status

@@ -35,7 +35,10 @@ pub(super) fn der(request: &CertificateSigningRequest) -> Outcome<Vec<u8>> {
         .map_err(|error| invalid(request, error))?;
     match pem.label.as_str() {
         "CERTIFICATE REQUEST" => Ok(pem.contents),
-        _ => Err(invalid(request, "PEM block type must be CERTIFICATE REQUEST")),
+        _ => Err(invalid(
+            request,
+            "PEM block type must be CERTIFICATE REQUEST",
+        )),
     }
 }
 

@@ -17,8 +17,16 @@ use crate::support::Meta;
 /// A ConfigMap of `kube-system`. Under each master's name it has the names of that master's API certificate, with spaces
 /// between them. The first one is the master's advertise address.
 pub const MASTER_NAMES: &str = "xebec-master-names";
+/// With this label, an administrator says that a Node is a master's machine. A node cannot set it itself.
+const ON_MASTER: &str = "node-restriction.kubernetes.io/xebec-master";
 /// The names of the API in every cluster, besides those that end in `.svc`.
-const API_NAMES: [&str; 5] = ["kubernetes", "kubernetes.default", "localhost", "127.0.0.1", "::1"];
+const API_NAMES: [&str; 5] = [
+    "kubernetes",
+    "kubernetes.default",
+    "localhost",
+    "127.0.0.1",
+    "::1",
+];
 
 /// Who else has a name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +44,8 @@ pub(super) enum Owner {
 /// What the cluster knows about names, from other sources than the node that asks.
 pub(super) struct KnownNames<'a> {
     pub(super) cluster_domain: &'a str,
+    /// As if every Node had the label [`ON_MASTER`].
+    pub(super) all_nodes_are_on_masters: bool,
     /// The data of [`MASTER_NAMES`].
     pub(super) masters: BTreeMap<String, String>,
     /// The endpoints of `default/kubernetes`. They cover masters of versions that do not write [`MASTER_NAMES`].
@@ -101,13 +111,14 @@ fn covers(pattern: &str, name: &str) -> bool {
 impl KnownNames<'_> {
     /// `name` is canonical.
     fn other_owner(&self, node: &Node, name: &str) -> Option<Owner> {
-        let mut of_api = API_NAMES.into_iter().chain(self.api_addresses.iter().map(String::as_str));
-        let mut masters = self.masters.iter();
-        if let Some((master, _)) = masters.find(|(_, all)| all.split(' ').any(|n| covers(n, name))) {
-            return Some(Owner::Master(master.clone()));
-        }
-        if of_api.any(|own| covers(own, name)) {
-            return Some(Owner::Api);
+        let is_on_master = self.all_nodes_are_on_masters
+            || node
+                .labels()
+                .get(ON_MASTER)
+                .is_some_and(|value| value == "true");
+        let is_shared = is_on_master && self.is_of_a_masters_machine(name);
+        if let Some(owner) = self.owner_in_api(name).filter(|_| !is_shared) {
+            return Some(owner);
         }
         if self.is_of_services(name) {
             return Some(Owner::Services);
@@ -116,10 +127,35 @@ impl KnownNames<'_> {
         nodes.find(|other| other != node.name()).map(Owner::Node)
     }
 
+    fn owner_in_api(&self, name: &str) -> Option<Owner> {
+        let mut masters = self.masters.iter();
+        if let Some((master, _)) =
+            masters.find(|(_, all)| all.split(' ').any(|own| covers(own, name)))
+        {
+            return Some(Owner::Master(master.clone()));
+        }
+        let mut of_api = API_NAMES
+            .into_iter()
+            .chain(self.api_addresses.iter().map(String::as_str));
+        of_api.any(|own| covers(own, name)).then_some(Owner::Api)
+    }
+
+    /// Whether it is the name or the advertise address of a master.
+    fn is_of_a_masters_machine(&self, name: &str) -> bool {
+        let mut masters = self.masters.iter();
+        masters.any(|(master, all)| master == name || all.split(' ').next() == Some(name))
+    }
+
     fn is_of_services(&self, name: &str) -> bool {
         if let Ok(address) = name.parse::<IpAddr>() {
-            return self.service_ranges.iter().any(|range| range.contains(address))
-                || self.load_balancer_pool.iter().any(|range| range.contains(&address));
+            return self
+                .service_ranges
+                .iter()
+                .any(|range| range.contains(address))
+                || self
+                    .load_balancer_pool
+                    .iter()
+                    .any(|range| range.contains(&address));
         }
         let domain = format!(".{}", canonical(self.cluster_domain));
         name.strip_suffix(&domain).unwrap_or(name).ends_with(".svc")
@@ -129,14 +165,17 @@ impl KnownNames<'_> {
     /// still get a certificate for their internal addresses, which the API server connects to.
     pub(super) fn review(&self, node: &Node, request: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
         let is_host = |name: &&String| {
-            name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
+            name.bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
         };
         if let Some(name) = request.dns_names.iter().find(|name| !is_host(name)) {
             return Err(Objection::NotAHost(name.clone()));
         }
         let claimed = claimed_names(node);
         let internal = addresses(node).filter(|address| address.type_ == "InternalIP");
-        let internal: Vec<_> = internal.map(|address| canonical(&address.address)).collect();
+        let internal: Vec<_> = internal
+            .map(|address| canonical(&address.address))
+            .collect();
         let addresses = request.addresses.iter().map(IpAddr::to_string);
         let requested: Vec<_> = request.dns_names.iter().cloned().chain(addresses).collect();
         let mut omitted = Vec::new();
@@ -180,17 +219,28 @@ mod tests {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         let known = KnownNames {
             cluster_domain: "cluster.local",
-            masters: [("m1".into(), "192.0.2.1 m1 API.example.org *.lb.example.org 192.0.2.100".into())].into(),
+            all_nodes_are_on_masters: false,
+            masters: [(
+                "m1".into(),
+                "192.0.2.1 m1 API.example.org *.lb.example.org 192.0.2.100".into(),
+            )]
+            .into(),
             api_addresses: vec!["192.0.2.2".into()],
-            service_ranges: ["10.43.0.0/16", "fd43::/112"].map(|range| range.parse().expect("a range")).into(),
+            service_ranges: ["10.43.0.0/16", "fd43::/112"]
+                .map(|range| range.parse().expect("a range"))
+                .into(),
             load_balancer_pool: &[address("192.0.2.200")..=address("192.0.2.210")],
             nodes_with: &|name| match name {
                 "n2" | "192.0.2.22" | "203.0.113.1" => vec!["n1".into(), "n2".into()],
-                _ => vec!["n1".into()],
+                "n1" | "192.0.2.21" => vec!["n1".into()],
+                _ => Vec::new(),
             },
         };
         match known.review(node, request) {
-            Ok(omitted) => omitted.iter().map(|taken| format!("omits {}", taken.owner)).collect(),
+            Ok(omitted) => omitted
+                .iter()
+                .map(|taken| format!("omits {}", taken.owner))
+                .collect(),
             Err(objection) => objection.to_string(),
         }
     }
@@ -208,7 +258,11 @@ mod tests {
             ("ExternalIP", "127.0.0.1", "omits the API"),
             ("ExternalIP", "192.0.2.2", "omits the API"),
             ("InternalDNS", "kubernetes.default.svc", "omits Services"),
-            ("InternalDNS", "hook.team.SVC.cluster.local.", "omits Services"),
+            (
+                "InternalDNS",
+                "hook.team.SVC.cluster.local.",
+                "omits Services",
+            ),
             ("ExternalIP", "10.43.0.1", "omits Services"),
             ("ExternalIP", "::ffff:10.43.0.1", "omits Services"),
             ("Hostname", "10.43.0.1", "omits Services"),
@@ -220,9 +274,21 @@ mod tests {
             ("ExternalIP", "192.0.2.100", "omits the master m1"),
             ("Hostname", "n2", "omits the Node n2"),
             ("ExternalIP", "203.0.113.1", "omits the Node n2"),
-            ("InternalIP", "192.0.2.22", "192.0.2.22 belongs to the Node n2"),
-            ("InternalIP", "192.0.2.1", "192.0.2.1 belongs to the master m1"),
-            ("InternalDNS", "*.default.svc", "\"*.default.svc\" is not the name of one host"),
+            (
+                "InternalIP",
+                "192.0.2.22",
+                "192.0.2.22 belongs to the Node n2",
+            ),
+            (
+                "InternalIP",
+                "192.0.2.1",
+                "192.0.2.1 belongs to the master m1",
+            ),
+            (
+                "InternalDNS",
+                "*.default.svc",
+                "\"*.default.svc\" is not the name of one host",
+            ),
             ("InternalDNS", "a b", "\"a b\" is not the name of one host"),
         ];
         for (kind, name, expected) in table {
@@ -232,12 +298,39 @@ mod tests {
 
     #[test]
     fn a_request_without_a_name_of_its_own_is_not_approved() {
-        let node = serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
+        let node =
+            serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
         let asks = |name: &str| ParsedCsr {
             dns_names: vec![name.into()],
             ..ParsedCsr::default()
         };
-        assert_eq!(outcome(&node, &asks("kubernetes")), "kubernetes belongs to the API");
-        assert_eq!(outcome(&node, &asks("n3")), "n3 is not among the addresses of the Node");
+        assert_eq!(
+            outcome(&node, &asks("kubernetes")),
+            "kubernetes belongs to the API"
+        );
+        assert_eq!(
+            outcome(&node, &asks("n3")),
+            "n3 is not among the addresses of the Node"
+        );
+    }
+
+    #[test]
+    fn a_node_that_is_labelled_as_a_masters_machine_gets_only_that_machines_names() {
+        let addresses = json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "ExternalDNS", "address": "api.example.org"}]);
+        let request = ParsedCsr {
+            dns_names: vec!["m1".into(), "api.example.org".into()],
+            addresses: vec![[192, 0, 2, 1].into()],
+            ..ParsedCsr::default()
+        };
+        for (label, expected) in [
+            ("true", "omits the master m1"),
+            ("false", "192.0.2.1 belongs to the master m1"),
+        ] {
+            let node = json!({"metadata": {"name": "m1", "labels": {ON_MASTER: label}}, "status": {"addresses": addresses}});
+            assert_eq!(
+                outcome(&serde_json::from_value(node).expect("a node"), &request),
+                expected
+            );
+        }
     }
 }

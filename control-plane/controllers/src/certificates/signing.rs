@@ -91,7 +91,14 @@ impl Controller for Signing {
                     self.context.options.signing_duration,
                 );
                 let is_certified = |name: &SanType| is_certified(&request, name);
-                let signed = sign(authority, &der(&request)?, is_certified, usages, lifetime, now);
+                let signed = sign(
+                    authority,
+                    &der(&request)?,
+                    is_certified,
+                    usages,
+                    lifetime,
+                    now,
+                );
                 let certificate = signed.map_err(|error| {
                     Error::Certificate(format!("error auto signing csr: {error}"))
                 })?;

@@ -338,7 +338,10 @@ mod tests {
         assert_eq!(last_success(&jobs), Some(at("2026-01-02T00:00:00Z")));
         let limits = json!({"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1});
         let surplus = surplus_history(&cron_job(limits, None, false), &jobs);
-        assert_eq!(Vec::from_iter(surplus.iter().map(|job| job.name())), ["oldest", "by-hand"]);
+        assert_eq!(
+            Vec::from_iter(surplus.iter().map(|job| job.name())),
+            ["oldest", "by-hand"]
+        );
     }
 
     #[test]

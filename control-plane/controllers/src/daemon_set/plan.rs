@@ -51,14 +51,17 @@ pub(super) fn counts(pod: &Pod) -> bool {
 }
 
 fn has_hash(pod: &Pod, hash: &str) -> bool {
-    pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash)
+    pod.labels()
+        .get(REVISION_HASH)
+        .is_some_and(|label| label == hash)
 }
 
 /// Upstream: `IsPodUpdated`.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let generation = pod.labels().get(POD_TEMPLATE_GENERATION);
     has_hash(pod, hash)
-        || generation.is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
+        || generation
+            .is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
 }
 
 pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
@@ -85,8 +88,10 @@ pub(super) fn plan(
             Some(Placement::Run) if is_free => plan.create.push(node.clone()),
             Some(Placement::Run | Placement::Keep) => {
                 let present = pods.iter().filter(|pod| !pod.is_deleting());
-                let (ended, mut running): (Vec<_>, Vec<_>) = present.partition(|pod| is_terminal(pod));
-                plan.failed.extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
+                let (ended, mut running): (Vec<_>, Vec<_>) =
+                    present.partition(|pod| is_terminal(pod));
+                plan.failed
+                    .extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
                 running.sort_by(|a, b| preference(a, b));
                 let surplus = match surge {
                     true => surplus_while_surging(running, hash, available),
@@ -259,8 +264,17 @@ pub(super) mod tests {
             (&["a:1:ready", "bb:2:unready", "ccc:2:ready"], "", "ccc"),
         ];
         for (pods, create, delete) in table {
-            let plan = plan(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
-            assert_eq!(text(&plan), format!("create {create} delete {delete} failed "), "{pods:?}");
+            let plan = plan(
+                &set(1),
+                &nodes(&[("n", Placement::Run, pods)]),
+                "2",
+                Timestamp::UNIX_EPOCH,
+            );
+            assert_eq!(
+                text(&plan),
+                format!("create {create} delete {delete} failed "),
+                "{pods:?}"
+            );
         }
     }
 
@@ -275,8 +289,17 @@ pub(super) mod tests {
             (&["a:2:failed"], (1, 0, Some(1))),
         ];
         for (pods, expected) in table {
-            let s = status(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
-            let found = (s.current_number_scheduled, s.number_ready, s.updated_number_scheduled);
+            let s = status(
+                &set(1),
+                &nodes(&[("n", Placement::Run, pods)]),
+                "2",
+                Timestamp::UNIX_EPOCH,
+            );
+            let found = (
+                s.current_number_scheduled,
+                s.number_ready,
+                s.updated_number_scheduled,
+            );
             assert_eq!(found, expected, "{pods:?}");
         }
     }

@@ -39,9 +39,13 @@ pub(super) enum Eviction {
 /// Upstream: `GetZoneKey`.
 pub(super) fn zone(node: &Node) -> String {
     let label = |name: &str| {
-        let prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"];
+        let prefixes = [
+            "failure-domain.beta.kubernetes.io",
+            "topology.kubernetes.io",
+        ];
         let mut keys = prefixes.iter().map(|prefix| format!("{prefix}/{name}"));
-        keys.find_map(|key| node.labels().get(&key).cloned()).unwrap_or_default()
+        keys.find_map(|key| node.labels().get(&key).cloned())
+            .unwrap_or_default()
     };
     format!("{}:{}", label("region"), label("zone"))
 }

@@ -35,7 +35,9 @@ impl Zone {
             && self.down as f64 / self.members as f64 >= options.unhealthy_zone_threshold;
         let rate = match is_partly_down {
             false => options.eviction_rate,
-            true if self.members > options.large_cluster_size_threshold => options.secondary_eviction_rate,
+            true if self.members > options.large_cluster_size_threshold => {
+                options.secondary_eviction_rate
+            }
             true => return None,
         };
         Duration::try_from_secs_f64(rate.recip()).ok()
@@ -121,7 +123,11 @@ mod tests {
         let mut options = NodeLifecycleOptions::default();
         for (members, down, expected) in table {
             let pause = Zone { members, down }.eviction_pause(&options);
-            assert_eq!(pause, expected.map(Duration::from_secs), "{down} of {members}");
+            assert_eq!(
+                pause,
+                expected.map(Duration::from_secs),
+                "{down} of {members}"
+            );
         }
         options.eviction_rate = 0.0;
         assert_eq!(Zone::default().eviction_pause(&options), None);

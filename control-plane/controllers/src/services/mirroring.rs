@@ -181,20 +181,37 @@ fn mirrored(subsets: &[EndpointSubset]) -> Vec<Desired> {
     let mut readiness: BTreeMap<_, BTreeMap<usize, bool>> = BTreeMap::new();
     for subset in subsets {
         let ports = subset.ports.iter().flatten();
-        let mut ports: Vec<_> = ports.map(|p| Some((&p.name, p.port, &p.protocol, &p.app_protocol))).collect();
+        let mut ports: Vec<_> = ports
+            .map(|p| Some((&p.name, p.port, &p.protocol, &p.app_protocol)))
+            .collect();
         if ports.is_empty() {
             ports.push(None);
         }
-        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
-        let other = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        let ready = subset
+            .addresses
+            .iter()
+            .flatten()
+            .map(|address| (address, true));
+        let other = subset
+            .not_ready_addresses
+            .iter()
+            .flatten()
+            .map(|address| (address, false));
         for (address, is_ready) in ready.chain(other) {
-            let uid = address.target_ref.as_ref().and_then(|target| target.uid.as_ref());
+            let uid = address
+                .target_ref
+                .as_ref()
+                .and_then(|target| target.uid.as_ref());
             let number = *numbers.entry((&address.ip, uid)).or_insert_with(|| {
                 addresses.push(address);
                 addresses.len() - 1
             });
             for port in &ports {
-                *readiness.entry(*port).or_default().entry(number).or_insert(true) &= is_ready;
+                *readiness
+                    .entry(*port)
+                    .or_default()
+                    .entry(number)
+                    .or_insert(true) &= is_ready;
             }
         }
     }
@@ -210,7 +227,11 @@ fn mirrored(subsets: &[EndpointSubset]) -> Vec<Desired> {
     }
     let mut all = Vec::new();
     for (members, ports) in ports_of {
-        all.extend(members.into_iter().filter_map(|(at, ready)| desired(addresses[at], ready, &ports)));
+        all.extend(
+            members
+                .into_iter()
+                .filter_map(|(at, ready)| desired(addresses[at], ready, &ports)),
+        );
     }
     all
 }
@@ -288,13 +309,21 @@ mod tests {
 
     #[test]
     fn an_address_of_two_subsets_is_mirrored_once() {
-        let (a, b) = (serde_json::json!({"ip": "192.0.2.1"}), serde_json::json!({"ip": "192.0.2.2"}));
+        let (a, b) = (
+            serde_json::json!({"ip": "192.0.2.1"}),
+            serde_json::json!({"ip": "192.0.2.2"}),
+        );
         let subsets = serde_json::json!([
             {"addresses": [a, b], "ports": [{"name": "x", "port": 1}]},
             {"addresses": [a], "notReadyAddresses": [b], "ports": [{"name": "x", "port": 1}, {"name": "y", "port": 2}]},
         ]);
         let subsets: Vec<EndpointSubset> = serde_json::from_value(subsets).expect("subsets");
-        let show = |d: &Desired| (d.endpoint.conditions.as_ref().and_then(|c| c.ready), d.ports.len());
+        let show = |d: &Desired| {
+            (
+                d.endpoint.conditions.as_ref().and_then(|c| c.ready),
+                d.ports.len(),
+            )
+        };
         let found: Vec<_> = mirrored(&subsets).iter().map(show).collect();
         assert_eq!(found, [(Some(true), 2), (Some(false), 2)]);
     }

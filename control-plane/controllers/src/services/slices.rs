@@ -141,7 +141,12 @@ impl Controller for EndpointSlices {
 }
 
 impl EndpointSlices {
-    fn add_hints(&self, service: &Arc<Service>, desired: &mut [Desired], existing: &[Arc<EndpointSlice>]) {
+    fn add_hints(
+        &self,
+        service: &Arc<Service>,
+        desired: &mut [Desired],
+        existing: &[Arc<EndpointSlice>],
+    ) {
         let nodes = self.nodes.list();
         let mut published = existing.iter().flat_map(|slice| &slice.endpoints).flatten();
         let mut has_hints = published.any(|endpoint| endpoint.hints.is_some());

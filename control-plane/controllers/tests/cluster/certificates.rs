@@ -108,10 +108,12 @@ async fn a_node_gets_the_certificates_it_asks_for() {
 }
 
 fn as_node(cluster: &Cluster) -> api_client::Client {
-    cluster.client.as_user(std::sync::Arc::new(api_client::User {
-        name: format!("system:node:{}", agent::NODE),
-        groups: vec!["system:nodes".into(), "system:authenticated".into()],
-    }))
+    cluster
+        .client
+        .as_user(std::sync::Arc::new(api_client::User {
+            name: format!("system:node:{}", agent::NODE),
+            groups: vec!["system:nodes".into(), "system:authenticated".into()],
+        }))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,15 +124,31 @@ async fn a_node_gets_no_certificate_for_the_names_of_others() {
     cluster.create_in::<ConfigMap>("kube-system", masters).await;
     let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.22"}]}});
     cluster.create::<Node>(other).await;
-    let foreign = ["kubernetes.default.svc", "api.example.org", "10.43.0.1", "192.0.2.1", "192.0.2.22"];
+    let foreign = [
+        "kubernetes.default.svc",
+        "api.example.org",
+        "10.43.0.1",
+        "192.0.2.1",
+        "192.0.2.22",
+    ];
     let mut addresses = vec![json!({"type": "InternalIP", "address": "192.0.2.21"})];
     addresses.extend(foreign.map(|name| json!({"type": "Hostname", "address": name})));
-    cluster.merge_into::<Node>("", agent::NODE, "status", json!({"status": {"addresses": addresses}})).await;
+    cluster
+        .merge_into::<Node>(
+            "",
+            agent::NODE,
+            "status",
+            json!({"status": {"addresses": addresses}}),
+        )
+        .await;
 
     let node = as_node(&cluster);
     let alone = request("alone", SERVING, "server auth", &["api.example.org"]);
     node.create(None, &alone).await.expect("asked");
-    let warned = |all: &[Event]| all.iter().any(|e| e.reason.as_deref() == Some("ServingCertificateNotApproved"));
+    let warned = |all: &[Event]| {
+        all.iter()
+            .any(|e| e.reason.as_deref() == Some("ServingCertificateNotApproved"))
+    };
     cluster.eventually_list::<Event>("default", warned).await;
     let alone: CertificateSigningRequest = cluster.client.get(None, "alone").await.expect("there");
     assert!(alone.status.is_none_or(|s| s.conditions.is_none()));
@@ -142,12 +160,20 @@ async fn a_node_gets_no_certificate_for_the_names_of_others() {
     });
     node.create(None, &mixed).await.expect("asked");
     let certificate = |request: &CertificateSigningRequest| request.status.clone()?.certificate;
-    let signed = cluster.eventually("", "mixed", |request| certificate(request).is_some()).await;
+    let signed = cluster
+        .eventually("", "mixed", |request| certificate(request).is_some())
+        .await;
     let pem = certificate(&signed).expect("signed");
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem.0).expect("PEM");
     let certificate = pem.parse_x509().expect("a certificate");
-    let names = certificate.subject_alternative_name().expect("valid").expect("names");
-    assert_eq!(names.value.general_names, [GeneralName::IPAddress(&[192, 0, 2, 21])]);
+    let names = certificate
+        .subject_alternative_name()
+        .expect("valid")
+        .expect("names");
+    assert_eq!(
+        names.value.general_names,
+        [GeneralName::IPAddress(&[192, 0, 2, 21])]
+    );
     cluster.stop().await;
 }
 
@@ -158,14 +184,28 @@ async fn a_second_common_name_does_not_make_a_node_another_user() {
     let signer = "kubernetes.io/kube-apiserver-client-kubelet";
     let mut request = request_with("two", signer, "client auth", &[], |params| {
         let common_name = rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]);
-        params.distinguished_name.push(common_name, "system:kube-controller-manager");
+        params
+            .distinguished_name
+            .push(common_name, "system:kube-controller-manager");
     });
-    let rejected = as_node(&cluster).create(None, &request).await.expect_err("another name");
-    assert!(rejected.message.contains("can only create a node CSR"), "{rejected}");
+    let rejected = as_node(&cluster)
+        .create(None, &request)
+        .await
+        .expect_err("another name");
+    assert!(
+        rejected.message.contains("can only create a node CSR"),
+        "{rejected}"
+    );
 
     request = cluster.client.create(None, &request).await.expect("asked");
-    request.status = serde_json::from_value(json!({"conditions": [{"type": "Approved", "status": "True"}]})).expect("a status");
-    cluster.client.update_subresource(&request, "approval").await.expect("approved");
+    request.status =
+        serde_json::from_value(json!({"conditions": [{"type": "Approved", "status": "True"}]}))
+            .expect("a status");
+    cluster
+        .client
+        .update_subresource(&request, "approval")
+        .await
+        .expect("approved");
     let has_failed = |request: &CertificateSigningRequest| {
         let mut conditions = request.status.iter().flat_map(|s| &s.conditions).flatten();
         conditions.any(|condition| condition.type_ == "Failed")

@@ -102,7 +102,9 @@ async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
     for name in names {
         let labels = json!({"topology.kubernetes.io/zone": "lost", "kubernetes.io/os": "linux"});
         let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
-        cluster.create::<Node>(json!({"metadata": {"name": name, "labels": labels}, "status": status})).await;
+        cluster
+            .create::<Node>(json!({"metadata": {"name": name, "labels": labels}, "status": status}))
+            .await;
     }
     for name in names {
         let is_done = |node: &Node| {
@@ -116,10 +118,16 @@ async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
 
 async fn running_pod(cluster: &Cluster, tolerations: serde_json::Value) {
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
-    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true);
+    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>(
+        "default",
+        "default",
+        |_| true,
+    );
     account.await;
     let spec = json!({"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
-    cluster.create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    cluster
+        .create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
     cluster.eventually::<Pod>("default", "p", is_ready).await;
 }
 
@@ -131,7 +139,11 @@ fn is_ready(pod: &Pod) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_toleration_ends_under_a_taint_without_time_added() {
     let cluster = Cluster::start().await;
-    running_pod(&cluster, json!([{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}])).await;
+    running_pod(
+        &cluster,
+        json!([{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]),
+    )
+    .await;
     let tainted = Timestamp::now();
     let taints = json!({"spec": {"taints": [{"key": "k", "effect": "NoExecute"}]}});
     cluster.merge::<Node>("", agent::NODE, taints).await;
@@ -145,9 +157,19 @@ async fn pods_stay_ready_on_a_node_that_reports_not_ready() {
     let cluster = Cluster::start().await;
     running_pod(&cluster, json!([])).await;
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
-    cluster.merge_into::<Node>("", agent::NODE, "status", status).await;
+    cluster
+        .merge_into::<Node>("", agent::NODE, "status", status)
+        .await;
     // The controller marks pods before it taints their node.
-    cluster.eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule")).await;
-    assert!(is_ready(&cluster.client.get(Some("default"), "p").await.expect("there")));
+    cluster
+        .eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule"))
+        .await;
+    assert!(is_ready(
+        &cluster
+            .client
+            .get(Some("default"), "p")
+            .await
+            .expect("there")
+    ));
     cluster.stop().await;
 }

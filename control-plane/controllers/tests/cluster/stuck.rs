@@ -79,3 +79,19 @@ async fn refused_pods_are_tried_ever_more_rarely() {
     cluster.eventually_count::<Pod>("default", 4).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_daemon_set_has_a_status_while_its_pods_are_rejected() {
+    let cluster = Cluster::start().await;
+    let mut template = crate::template("logs", "one");
+    template["spec"]["serviceAccountName"] = "missing".into();
+    let set = json!({"metadata": {"name": "logs"}, "spec": {"selector": selector("logs"), "template": template}});
+    cluster.create_in::<DaemonSet>("default", set).await;
+    let is_reported = |set: &DaemonSet| {
+        set.status
+            .as_ref()
+            .is_some_and(|s| s.number_unavailable == Some(1))
+    };
+    cluster.eventually("default", "logs", is_reported).await;
+    cluster.stop().await;
+}

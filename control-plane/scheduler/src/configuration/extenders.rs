@@ -41,7 +41,9 @@ struct ManagedResource {
 
 /// The resources that NodeResourcesFit leaves to the extenders.
 pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
-    let resources = documents.iter().flat_map(|document| &document.managed_resources);
+    let resources = documents
+        .iter()
+        .flat_map(|document| &document.managed_resources);
     let ignored = resources.filter(|resource| resource.ignored_by_scheduler);
     ignored.map(|resource| resource.name.clone()).collect()
 }
@@ -49,10 +51,17 @@ pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
 /// The extenders in the order in which they are called.
 pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec<Extender> {
     let list = FieldPath::root("extenders");
-    let binders = documents.iter().filter(|document| !document.bind_verb.is_empty()).count();
+    let binders = documents
+        .iter()
+        .filter(|document| !document.bind_verb.is_empty())
+        .count();
     if binders > 1 {
         let found = format!("found {binders} extenders implementing bind");
-        errors.push(FieldError::invalid(&list, found, "only one extender can implement bind"));
+        errors.push(FieldError::invalid(
+            &list,
+            found,
+            "only one extender can implement bind",
+        ));
     }
     let (mut extenders, mut managed) = (Vec::new(), HashSet::new());
     for (at, document) in documents.iter().enumerate() {
@@ -65,7 +74,11 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
                 true if !managed.insert(name) => "duplicate extender managed resource name",
                 true => continue,
             };
-            errors.push(FieldError::invalid(&resources.index(at).child("name"), name.as_str(), why));
+            errors.push(FieldError::invalid(
+                &resources.index(at).child("name"),
+                name.as_str(),
+                why,
+            ));
         }
         extenders.extend(extender(document, &path, errors));
     }
@@ -73,24 +86,43 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
     extenders
 }
 
-fn extender(document: &ExtenderDocument, path: &FieldPath<'_>, errors: &mut Vec<FieldError>) -> Option<Extender> {
+fn extender(
+    document: &ExtenderDocument,
+    path: &FieldPath<'_>,
+    errors: &mut Vec<FieldError>,
+) -> Option<Extender> {
     if !document.prioritize_verb.is_empty() && document.weight <= 0 {
         let why = "must have a positive weight applied to it";
-        errors.push(FieldError::invalid(&path.child("weight"), document.weight, why));
+        errors.push(FieldError::invalid(
+            &path.child("weight"),
+            document.weight,
+            why,
+        ));
     }
     if !document.preempt_verb.is_empty() && !document.node_cache_capable {
-        let why = "needs nodeCacheCapable: true, because this scheduler sends only the uids of victims";
+        let why =
+            "needs nodeCacheCapable: true, because this scheduler sends only the uids of victims";
         errors.push(FieldError::forbidden(&path.child("preemptVerb"), why));
     }
     let text = document.http_timeout.as_deref().unwrap_or("0s");
-    let timeout = parse_duration(text).ok().and_then(|timeout| Duration::try_from(timeout).ok());
+    let timeout = parse_duration(text)
+        .ok()
+        .and_then(|timeout| Duration::try_from(timeout).ok());
     if timeout.is_none() {
         let why = "expected a duration such as 30s";
         errors.push(FieldError::invalid(&path.child("httpTimeout"), text, why));
     }
-    let timeout = timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(DEFAULT_TIMEOUT);
-    let client = ExtenderClient::new(&document.url_prefix, document.enable_https, &document.tls_config, timeout);
-    let client = client.map_err(|error| errors.push(FieldError::forbidden(path, error.to_string())));
+    let timeout = timeout
+        .filter(|timeout| !timeout.is_zero())
+        .unwrap_or(DEFAULT_TIMEOUT);
+    let client = ExtenderClient::new(
+        &document.url_prefix,
+        document.enable_https,
+        &document.tls_config,
+        timeout,
+    );
+    let client =
+        client.map_err(|error| errors.push(FieldError::forbidden(path, error.to_string())));
     let verb = |verb: &String| Some(verb.clone()).filter(|verb| !verb.is_empty());
     Some(Extender {
         name: document.url_prefix.clone(),
@@ -103,7 +135,11 @@ fn extender(document: &ExtenderDocument, path: &FieldPath<'_>, errors: &mut Vec<
         },
         weight: document.weight,
         has_node_cache: document.node_cache_capable,
-        managed_resources: document.managed_resources.iter().map(|resource| resource.name.clone()).collect(),
+        managed_resources: document
+            .managed_resources
+            .iter()
+            .map(|resource| resource.name.clone())
+            .collect(),
         is_ignorable: document.ignorable,
     })
 }

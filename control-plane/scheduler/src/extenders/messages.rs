@@ -44,7 +44,14 @@ struct List<T> {
 
 impl<'a> NodeArgs<'a> {
     pub fn new(pod: &'a PodInfo, nodes: &[&'a NodeInfo], only_names: bool) -> Self {
-        let whole = || Some(nodes.iter().filter_map(|node| node.node.as_deref()).collect());
+        let whole = || {
+            Some(
+                nodes
+                    .iter()
+                    .filter_map(|node| node.node.as_deref())
+                    .collect(),
+            )
+        };
         Self {
             pod: &pod.pod,
             nodes: (!only_names).then(|| List { items: whole() }),
@@ -71,7 +78,9 @@ impl FilterResult {
             return names.iter().map(String::as_str).collect();
         }
         let nodes = self.nodes.iter().flat_map(|list| &list.items).flatten();
-        nodes.map(|node| node["metadata"]["name"].as_str().unwrap_or_default()).collect()
+        nodes
+            .map(|node| node["metadata"]["name"].as_str().unwrap_or_default())
+            .collect()
     }
 
     /// None if the extender gives no reason.
@@ -121,7 +130,10 @@ pub struct PreemptionResult {
 pub struct MetaVictims {
     #[serde(rename(serialize = "Pods"))]
     pub pods: Option<Vec<MetaPod>>,
-    #[serde(default, rename(serialize = "NumPDBViolations", deserialize = "numpdbviolations"))]
+    #[serde(
+        default,
+        rename(serialize = "NumPDBViolations", deserialize = "numpdbviolations")
+    )]
     pub broken_budgets: usize,
 }
 

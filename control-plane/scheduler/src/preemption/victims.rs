@@ -33,9 +33,17 @@ fn age(pod: &PodInfo) -> Age {
 
 impl<'a> Candidate<'a> {
     /// None without victims.
-    pub fn new(node: &'a NodeInfo, mut victims: Vec<Arc<PodInfo>>, broken_budgets: usize) -> Option<Self> {
+    pub fn new(
+        node: &'a NodeInfo,
+        mut victims: Vec<Arc<PodInfo>>,
+        broken_budgets: usize,
+    ) -> Option<Self> {
         victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
-        (!victims.is_empty()).then_some(Self { node, victims, broken_budgets })
+        (!victims.is_empty()).then_some(Self {
+            node,
+            victims,
+            broken_budgets,
+        })
     }
 
     /// Less is better: broken budgets, the highest priority among the victims, the sum of their priorities, their number; then the
@@ -95,7 +103,9 @@ pub fn select<'a>(
     }
     Candidate::new(node, victims, broken_budgets).ok_or_else(|| {
         let name = &node.name;
-        Rejection::unresolvable(format!("expected at least one victim pod on node \"{name}\""))
+        Rejection::unresolvable(format!(
+            "expected at least one victim pod on node \"{name}\""
+        ))
     })
 }
 

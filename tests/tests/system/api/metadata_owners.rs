@@ -268,6 +268,7 @@ const MARKS: &[(&str, End)] = &[
         "node-role.kubernetes.io/control-plane",
         By("control-plane/src/own_node.rs"),
     ),
+    ("node-restriction.kubernetes.io/xebec-master", User),
     ("node-role.kubernetes.io/master", User),
     (
         "node.alpha.kubernetes.io/ttl",

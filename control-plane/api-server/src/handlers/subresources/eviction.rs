@@ -48,7 +48,8 @@ pub(super) async fn run(
     // Bad input is rejected before any webhook is called.
     let dry_run = dry_run | options_of(cx, &eviction)?.dry_run;
     let (operation, eviction) = (Operation::Create, Some(eviction));
-    let mut attributes = admission_chain::attributes(cx, resource, operation, eviction, None, dry_run);
+    let mut attributes =
+        admission_chain::attributes(cx, resource, operation, eviction, None, dry_run);
     core.admit(&mut attributes).await?;
     // A webhook may have changed the options, for example to a dry run because it drains the pod itself.
     let mut options = options_of(cx, attributes.object.as_ref().unwrap_or(&Value::Null))?;

@@ -110,5 +110,10 @@ fn check_no_uid(resource: &Resource, object: &Value) -> Result<(), Status> {
     let why = format!(
         "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
     );
-    Err(Status::conflict(&kind.group, &kind.plural, object.name(), why))
+    Err(Status::conflict(
+        &kind.group,
+        &kind.plural,
+        object.name(),
+        why,
+    ))
 }

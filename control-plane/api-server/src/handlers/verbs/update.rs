@@ -449,7 +449,14 @@ fn check_uid(resource: &Resource, object: &Value, current: &str) -> Result<(), S
     let (kind, name) = (&resource.kind, object.name());
     match object.uid() {
         uid if uid.is_empty() || uid == current => Ok(()),
-        uid => Err(Status::precondition_failed(&kind.group, &kind.plural, name, "UID", uid, current)),
+        uid => Err(Status::precondition_failed(
+            &kind.group,
+            &kind.plural,
+            name,
+            "UID",
+            uid,
+            current,
+        )),
     }
 }
 

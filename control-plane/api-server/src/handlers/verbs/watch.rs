@@ -45,7 +45,9 @@ pub(super) async fn run(
             let resumed = match resource.view {
                 None => core.caches.watch_after(cache, revision, scope).await,
                 // The store has these objects as they were before a webhook converted them.
-                Some(_) => cache.watch_after(revision, scope).map_err(ResumeError::TooOld),
+                Some(_) => cache
+                    .watch_after(revision, scope)
+                    .map_err(ResumeError::TooOld),
             };
             match resumed {
                 Ok(watch) => watch,

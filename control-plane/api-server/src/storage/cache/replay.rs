@@ -73,13 +73,24 @@ impl Replay {
     async fn next_batch(&mut self) -> Result<VecDeque<Arc<CacheEvent>>, ResumeError> {
         let _permit = self.caches.range_reads.acquire().await;
         let keys = self.scope.keys().in_store(&self.cache.prefix);
-        let read = async { self.caches.store.watch(keys, self.position + 1).await?.next().await };
+        let read = async {
+            self.caches
+                .store
+                .watch(keys, self.position + 1)
+                .await?
+                .next()
+                .await
+        };
         let batch = read.await.map_err(|error| match error {
             StoreError::Compacted { compacted, .. } => ResumeError::TooOld(compacted),
             other => ResumeError::Store(other),
         })?;
         let mut events = VecDeque::new();
-        for change in batch.events.iter().filter(|change| change.revision <= self.end) {
+        for change in batch
+            .events
+            .iter()
+            .filter(|change| change.revision <= self.end)
+        {
             events.extend(self.event(change)?);
         }
         self.position = batch.revision;
@@ -88,12 +99,17 @@ impl Replay {
 
     /// None for a value that is no object.
     fn event(&self, change: &StoreEvent) -> Result<Option<Arc<CacheEvent>>, ResumeError> {
-        let is_creation = change.current.as_ref().is_some_and(|entry| entry.create_revision == entry.mod_revision);
+        let is_creation = change
+            .current
+            .as_ref()
+            .is_some_and(|entry| entry.create_revision == entry.mod_revision);
         if !is_creation && change.previous.is_none() {
             // A compaction has taken the state before this change, without which selectors cannot be applied.
             return Err(ResumeError::TooOld(change.revision));
         }
-        let object = |entry: &Option<Entry>| Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?)?));
+        let object = |entry: &Option<Entry>| {
+            Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?)?))
+        };
         let (current, previous) = (object(&change.current), object(&change.previous));
         let is_object = current.is_some() || previous.is_some();
         Ok(is_object.then(|| Arc::new(CacheEvent::new(change.revision, current, previous))))

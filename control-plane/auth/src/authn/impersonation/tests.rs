@@ -164,8 +164,13 @@ fn a_permission_may_be_limited_to_what_is_done() {
 
 #[test]
 fn a_proxy_with_the_plain_verb_learns_which_extra_it_lacks() {
-    let authorization = authorization(json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]));
-    let headers = [("impersonate-user", "joe"), ("impersonate-extra-session", "1")];
+    let authorization = authorization(
+        json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]),
+    );
+    let headers = [
+        ("impersonate-user", "joe"),
+        ("impersonate-extra-session", "1"),
+    ];
     let rejection = acts(&authorization, &user("jane", &[]), PODS, &headers).expect_err("an extra");
     assert!(rejection.contains("userextras/session"), "{rejection}");
 }

@@ -106,7 +106,9 @@ impl Index {
             };
             match kind {
                 ObjectKind::ClusterRole | ObjectKind::Role => scope.set_role(object),
-                ObjectKind::ClusterRoleBinding | ObjectKind::RoleBinding => scope.set_binding(object),
+                ObjectKind::ClusterRoleBinding | ObjectKind::RoleBinding => {
+                    scope.set_binding(object)
+                }
             }
             if scope.roles.is_empty() && scope.bindings.is_empty() {
                 self.namespaces.remove(namespace);
@@ -146,11 +148,24 @@ impl Index {
     pub(super) fn grants(&self, user: &UserInfo, namespace: &str) -> Vec<(Grant, Option<Rules>)> {
         let scopes = std::iter::once(&self.cluster).chain(self.namespaces.get(namespace));
         let grants = scopes.flat_map(|scope| {
-            let groups = user.groups.iter().filter_map(|group| scope.groups.get(group.as_str()));
-            scope.users.get(user.name.as_str()).into_iter().chain(groups).flatten()
+            let groups = user
+                .groups
+                .iter()
+                .filter_map(|group| scope.groups.get(group.as_str()));
+            scope
+                .users
+                .get(user.name.as_str())
+                .into_iter()
+                .chain(groups)
+                .flatten()
         });
         grants
-            .map(|grant| (grant.clone(), self.rules_of(grant.role(), &grant.binding.namespace)))
+            .map(|grant| {
+                (
+                    grant.clone(),
+                    self.rules_of(grant.role(), &grant.binding.namespace),
+                )
+            })
             .collect()
     }
 
@@ -173,7 +188,8 @@ impl Scope {
         if self.roles.get(&object.name).map(|held| held.0) != Some(object.revision) {
             let role: StoredRole = serde_json::from_slice(json).unwrap_or_default();
             let rules = role.rules.unwrap_or_default().into();
-            self.roles.insert(object.name.clone(), (object.revision, rules));
+            self.roles
+                .insert(object.name.clone(), (object.revision, rules));
         }
     }
 
@@ -182,7 +198,9 @@ impl Scope {
             return;
         }
         if let Some(old) = self.bindings.remove(&object.name) {
-            old.subjects.iter().for_each(|subject| self.revoke(&old, subject));
+            old.subjects
+                .iter()
+                .for_each(|subject| self.revoke(&old, subject));
         }
         let Some(binding) = Binding::parse(object).map(Arc::new) else {
             api_client::shrink(&mut self.users);
@@ -195,7 +213,13 @@ impl Scope {
             let grants = grants.or_insert_with(|| Vec::with_capacity(1));
             if let Err(position) = position(grants, &binding) {
                 let binding = binding.clone();
-                grants.insert(position, Grant { binding, subject: at });
+                grants.insert(
+                    position,
+                    Grant {
+                        binding,
+                        subject: at,
+                    },
+                );
             }
         }
         self.bindings.insert(object.name.clone(), binding);
@@ -263,10 +287,20 @@ impl Grant {
 /// As the reason of a decision shows it: `RoleBinding "b/team" of Role "r" to User "jane"`.
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Binding { namespace, name, role, subjects, .. } = &*self.binding;
+        let Binding {
+            namespace,
+            name,
+            role,
+            subjects,
+            ..
+        } = &*self.binding;
         match namespace.is_empty() {
             true => write!(f, "ClusterRoleBinding {}", go_quote(name))?,
-            false => write!(f, "RoleBinding {}", go_quote(&format!("{name}/{namespace}")))?,
+            false => write!(
+                f,
+                "RoleBinding {}",
+                go_quote(&format!("{name}/{namespace}"))
+            )?,
         }
         write!(f, " of {} {} to ", role.kind, go_quote(&role.name))?;
         let Subject { kind, name } = &subjects[self.subject];
@@ -275,7 +309,11 @@ impl fmt::Display for Grant {
             SubjectKind::ServiceAccount => {
                 let account = name.strip_prefix(SERVICE_ACCOUNT_PREFIX).unwrap_or(name);
                 let (namespace, name) = account.rsplit_once(':').unwrap_or_default();
-                write!(f, "ServiceAccount {}", go_quote(&format!("{name}/{namespace}")))
+                write!(
+                    f,
+                    "ServiceAccount {}",
+                    go_quote(&format!("{name}/{namespace}"))
+                )
             }
             _ => write!(f, "User {}", go_quote(name)),
         }

@@ -144,9 +144,13 @@ fn a_change_of_one_binding_leaves_the_other_bindings_of_its_subjects() {
     let (objects, rbac) = cluster();
     let account = user("system:serviceaccount:a:robot", &["staff"]);
     let reason = || rbac.decide(&account, &pods("list", "a")).reason;
-    let put = |name, subjects| objects.put(GROUP, "rolebindings", view_binding("a", name, subjects));
+    let put =
+        |name, subjects| objects.put(GROUP, "rolebindings", view_binding("a", name, subjects));
     let robot = json!({"kind": "ServiceAccount", "name": "robot"});
-    put("first", json!([robot, robot, {"kind": "User", "name": account.name}]));
+    put(
+        "first",
+        json!([robot, robot, {"kind": "User", "name": account.name}]),
+    );
     put("second", json!([robot]));
     assert!(reason().contains(r#""first/a""#), "{}", reason());
     assert!(reason().ends_with(r#"to ServiceAccount "robot/a""#));
@@ -154,7 +158,10 @@ fn a_change_of_one_binding_leaves_the_other_bindings_of_its_subjects() {
     assert!(reason().contains(r#""second/a""#), "{}", reason());
     put("second", Value::Null);
     assert_eq!(reason(), "");
-    put("first", json!([{"kind": "Robot", "name": "x"}, {"kind": "Group", "name": "staff"}]));
+    put(
+        "first",
+        json!([{"kind": "Robot", "name": "x"}, {"kind": "Group", "name": "staff"}]),
+    );
     assert!(reason().ends_with(r#"to Group "staff""#), "{}", reason());
 }
 
@@ -163,9 +170,16 @@ fn a_change_rebuilds_no_other_object() {
     let (objects, rbac) = cluster();
     let role = RoleRef::deserialize(&view_binding("", "", Value::Null)["roleRef"]).expect("a role");
     let before = rbac.rules_of(&role, "").expect("a default role");
-    objects.put(GROUP, "clusterroles", json!({"metadata": {"name": "other"}}));
+    objects.put(
+        GROUP,
+        "clusterroles",
+        json!({"metadata": {"name": "other"}}),
+    );
     objects.put(GROUP, "rolebindings", view_binding("a", "b", json!([])));
-    assert!(Arc::ptr_eq(&before, &rbac.rules_of(&role, "").expect("kept")));
+    assert!(Arc::ptr_eq(
+        &before,
+        &rbac.rules_of(&role, "").expect("kept")
+    ));
 }
 
 #[test]
@@ -182,5 +196,8 @@ fn a_full_list_removes_the_objects_that_it_lacks() {
     listed.objects.retain(|object| object.json.is_some());
     let index = &mut rbac.state.write().index;
     index.apply(ObjectKind::RoleBinding, &listed);
-    assert_eq!(["a", "b"].map(|namespace| index.grants(&jane, namespace).len()), [0, 1]);
+    assert_eq!(
+        ["a", "b"].map(|namespace| index.grants(&jane, namespace).len()),
+        [0, 1]
+    );
 }

@@ -96,7 +96,12 @@ fn a_namespace_ends_where_the_next_one_begins() {
 
 #[test]
 fn a_reader_gets_the_changed_objects_or_else_a_full_list() {
-    let cache = KindCache::new("/registry/secrets/".into(), Layout::Whole, Arc::default(), 0);
+    let cache = KindCache::new(
+        "/registry/secrets/".into(),
+        Layout::Whole,
+        Arc::default(),
+        0,
+    );
     for (name, revision) in [("a", 1), ("b", 2), ("c", 3), ("b", 4)] {
         put(&cache, "n", name, revision);
     }
@@ -109,11 +114,25 @@ fn a_reader_gets_the_changed_objects_or_else_a_full_list() {
     let since = |revision| {
         let changed = cache.changed_since(revision);
         assert_eq!(changed.revision, 5);
-        let show = |o: &ChangedObject| format!("{}/{}@{} {}", o.namespace, o.name, o.revision, o.json.is_some());
-        (changed.is_full_list, Vec::from_iter(changed.objects.iter().map(show)).join(", "))
+        let show = |o: &ChangedObject| {
+            format!(
+                "{}/{}@{} {}",
+                o.namespace,
+                o.name,
+                o.revision,
+                o.json.is_some()
+            )
+        };
+        (
+            changed.is_full_list,
+            Vec::from_iter(changed.objects.iter().map(show)).join(", "),
+        )
     };
     let all = (true, "n/a@1 true, n/b@4 true".to_owned());
-    assert_eq!(since(Some(1)), (false, "n/b@4 true, n/c@5 false".to_owned()));
+    assert_eq!(
+        since(Some(1)),
+        (false, "n/b@4 true, n/c@5 false".to_owned())
+    );
     assert_eq!(since(Some(5)), (false, String::new()));
     assert_eq!(since(None), all);
     cache.state.write().history = History::new(4);
