@@ -116,9 +116,9 @@ async fn maintain(
         }),
         check("dns-service")
             .keep_running(stop.clone(), || cluster_dns::follow(admin, config).boxed()),
-        check("master-names").keep_running(stop.clone(), || {
+        stop.run_until_cancelled(check("master-names").supervise(stop.clone(), || {
             crate::master_names::keep(admin, reader.as_ref(), config).boxed()
-        }),
+        })),
         check("local-path-class")
             .keep_running(stop.clone(), || local_storage::serve_local_path(admin)
                 .boxed()),
@@ -320,7 +320,6 @@ async fn try_first_objects(
     } else {
         ensure_security_objects(admin, &api.reader(), pki, url).await?;
         kubeadm::ensure(admin, config, url).await?;
-        crate::master_names::publish(admin, &*api.reader(), config).await?;
     }
     published_settings::ensure(admin, config, &pki.ca_pem()).await
 }

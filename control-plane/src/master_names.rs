@@ -18,18 +18,24 @@ const NAMESPACE: &str = "kube-system";
 /// How often a master compares its entry with its settings. That reads only the cache.
 const PERIOD: Duration = Duration::from_secs(3);
 
-/// Keeps this master's entry current until it is dropped.
-pub(crate) async fn keep(client: &Client, reader: &dyn ObjectReader, config: &ControlPlaneConfig) {
+/// Keeps this master's entry current until it is dropped, or until a write is rejected. The start of a master does not wait for
+/// this, because a webhook may reject the write until its pods run.
+pub(crate) async fn keep(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    config: &ControlPlaneConfig,
+) -> Result<(), Status> {
     loop {
-        tokio::time::sleep(PERIOD).await;
-        if let Err(status) = publish(client, reader, config).await {
-            tracing::warn!(%status, "failed to update the ConfigMap {NAMESPACE}/{MASTER_NAMES}");
+        match publish(client, reader, config).await {
+            // Another master has just created the ConfigMap, or there is no quorum for the moment.
+            Err(status) if ![409, 503, 504].contains(&status.code) => return Err(status),
+            _ => tokio::time::sleep(PERIOD).await,
         }
     }
 }
 
 /// Writes this master's entry if it differs.
-pub(crate) async fn publish(
+async fn publish(
     client: &Client,
     reader: &dyn ObjectReader,
     config: &ControlPlaneConfig,

@@ -28,7 +28,11 @@ impl ScrapeTargets {
     /// What the rejected write says.
     pub async fn sync(&self, masters: impl FnOnce() -> Vec<IpAddr>) -> Result<(), Status> {
         let masters = masters();
-        crate::master_names::forget_removed(&self.client, &*self.reader, &masters).await?;
+        if let Err(status) =
+            crate::master_names::forget_removed(&self.client, &*self.reader, &masters).await
+        {
+            tracing::warn!(%status, "failed to remove the certificate names of a former master");
+        }
         let get = |plural| self.reader.get("", plural, NAMESPACE, NAME);
         let is_ours = |service: &Arc<Value>| {
             service["spec"]["selector"].is_null()

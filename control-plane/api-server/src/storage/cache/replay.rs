@@ -8,9 +8,13 @@ use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::{CacheEvent, Caches, KindCache, Watch};
+use super::{CacheEvent, Caches, Interest, KindCache, Watch};
 use crate::storage::scope::Scope;
 use crate::storage::store::{Entry, Revision, StoreError, StoreEvent};
+
+/// Revisions that are replayed at most for a watch of one object or of one node's pods. Thousands of these resume at once when a
+/// master fails, and a new list costs each of them far less than a scan of the store's history.
+const NARROW_REPLAY_LIMIT: Revision = 1000;
 
 /// Why a watch cannot start at a revision.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +50,15 @@ impl Caches {
             return Ok(watch);
         }
         let mut watch = cache.watch_from_now(scope.clone(), false);
-        let renewed = cache.renewed();
-        if revision < renewed {
-            return Err(ResumeError::TooOld(renewed));
+        let oldest = match scope.interest() {
+            Interest::Object(_) | Interest::Node(_) => {
+                watch.start().saturating_sub(NARROW_REPLAY_LIMIT)
+            }
+            Interest::All | Interest::Namespace(_) => 0,
+        };
+        let oldest = oldest.max(cache.renewed());
+        if revision < oldest {
+            return Err(ResumeError::TooOld(oldest));
         }
         let mut replay = Replay {
             caches: self.clone(),
