@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 
-use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
+use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
 use crate::support::{Meta, controller_of, is_controlled_by, is_namespace_terminating, resolve};
 use due::{Due, SkipReason};
@@ -31,7 +31,18 @@ const SKEW: Duration = Duration::from_millis(100);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let cron_jobs = context.informer::<CronJob>();
     let jobs = context.informer::<Job>();
-    enqueue_on_change(&cron_jobs, queue);
+    let (keys, clock, options) = (
+        queue.clone(),
+        context.clock.clone(),
+        context.options.clone(),
+    );
+    cron_jobs.on_change(move |change| {
+        let key = ObjectKey::of(change.object().as_ref());
+        match first_run_of_new_schedule(change, &options.cron_time_zone, clock()) {
+            Some(next) => keys.add_after(key, until(clock(), next) + SKEW),
+            None => keys.add(key),
+        }
+    });
     let (owners, keys) = (cron_jobs.clone(), queue.clone());
     jobs.on_change(move |change| {
         let job = change.object();
@@ -49,6 +60,28 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         cron_jobs,
         jobs,
     })
+}
+
+/// A new schedule is first looked at when it is next due. Otherwise the edit would start a job for a time in the past.
+fn first_run_of_new_schedule(
+    change: &Change<CronJob>,
+    default_zone: &str,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let Change::Applied {
+        old: Some(old),
+        new,
+    } = change
+    else {
+        return None;
+    };
+    if (&old.spec.schedule, &old.spec.time_zone) == (&new.spec.schedule, &new.spec.time_zone) {
+        return None;
+    }
+    let zone = TimeZone::get(new.spec.time_zone.as_deref().unwrap_or(default_zone));
+    Schedule::parse(&new.spec.schedule, zone.ok()?)
+        .ok()?
+        .after(now)
 }
 
 struct CronJobController {
@@ -79,13 +112,14 @@ impl Controller for CronJobController {
                 live => cron_job = live?,
             }
         }
-        self.clean_up_history(&cron_job, &jobs).await?;
+        // A finished job that cannot be deleted must not keep new ones from starting.
+        let cleaned = self.clean_up_history(&cron_job, &jobs).await;
         self.sync_active(&mut cron_job, &jobs).await?;
-        let result = self.start_due(key, &mut cron_job, &jobs).await;
+        let result = self.start_due(key, &mut cron_job).await;
         if cron_job.status != cached.status {
             self.context.client.update_status(&cron_job).await?;
         }
-        result
+        result.and(cleaned)
     }
 }
 
@@ -120,7 +154,7 @@ impl CronJobController {
                 self.event(&before, EventType::Warning, "UnexpectedJob", message);
             }
             let end = due::end_of(job).filter(|_| is_active(&before, job));
-            let Some((kind, at)) = end else {
+            let Some((kind, _)) = end else {
                 continue;
             };
             status
@@ -129,10 +163,9 @@ impl CronJobController {
                 .retain(|r| r.uid.as_deref() != Some(job.uid()));
             let message = format!("Saw completed job: {}, condition: {kind}", job.name());
             self.event(&before, EventType::Normal, "SawCompletedJob", message);
-            if kind == "Complete" && status.last_successful_time.as_ref().map(|t| t.0) < at {
-                status.last_successful_time = at.map(Time);
-            }
         }
+        let known = status.last_successful_time.as_ref().map(|time| time.0);
+        status.last_successful_time = known.max(due::last_success(jobs)).map(Time);
         let vanished: Vec<_> = status.active.iter().flatten().cloned().collect();
         for reference in vanished {
             let (uid, name) = (
@@ -168,12 +201,7 @@ impl CronJobController {
         Ok(())
     }
 
-    async fn start_due(
-        &self,
-        key: &ObjectKey,
-        cron_job: &mut CronJob,
-        jobs: &[Arc<Job>],
-    ) -> Outcome {
+    async fn start_due(&self, key: &ObjectKey, cron_job: &mut CronJob) -> Outcome {
         let spec = cron_job.spec.clone();
         if cron_job.is_deleting() || spec.suspend == Some(true) {
             return Ok(());
@@ -197,7 +225,7 @@ impl CronJobController {
             Due::Skipped(skip_reason) => self.record_skip(cron_job, skip_reason),
             Due::Start { at, replace } => {
                 if *replace {
-                    self.delete_active(cron_job, jobs).await?;
+                    self.delete_active(cron_job).await?;
                 }
                 self.create(cron_job, *at, &schedule).await?;
             }
@@ -216,17 +244,23 @@ impl CronJobController {
 
     fn schedule(&self, cron_job: &CronJob) -> Option<Schedule> {
         let spec = &cron_job.spec;
-        let zone = match &spec.time_zone {
-            None => TimeZone::UTC,
-            Some(name) => match TimeZone::get(name) {
-                Ok(zone) => zone,
-                Err(error) => {
-                    let message = format!("invalid timeZone: \"{name}\": {error}");
-                    self.event(cron_job, EventType::Warning, "UnknownTimeZone", message);
-                    return None;
-                }
-            },
-        };
+        let name = spec
+            .time_zone
+            .as_ref()
+            .unwrap_or(&self.context.options.cron_time_zone);
+        let zone = TimeZone::get(name).inspect_err(|error| {
+            let message = format!("invalid timeZone: \"{name}\": {error}");
+            self.event(cron_job, EventType::Warning, "UnknownTimeZone", message);
+        });
+        let zone = zone.ok()?;
+        if spec.schedule.contains("TZ") {
+            let message = format!(
+                "CRON_TZ or TZ used in schedule {} is not officially supported, see \
+                 https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
+                go_quote(&spec.schedule)
+            );
+            self.event(cron_job, EventType::Warning, "UnsupportedSchedule", message);
+        }
         Schedule::parse(&spec.schedule, zone)
             .inspect_err(|error| {
                 let message = format!(
@@ -283,26 +317,33 @@ impl CronJobController {
         }
     }
 
-    async fn delete_active(&self, cron_job: &mut CronJob, jobs: &[Arc<Job>]) -> Outcome {
+    async fn delete_active(&self, cron_job: &mut CronJob) -> Outcome {
         let active = cron_job
             .status
             .as_ref()
             .and_then(|s| s.active.clone())
             .unwrap_or_default();
         for reference in active {
-            if let Some(job) = jobs
-                .iter()
-                .find(|job| Some(job.uid()) == reference.uid.as_deref())
-            {
-                self.delete(cron_job, job).await?;
-            }
+            // By its reference: the informer may not have seen the job yet.
+            let mut job = Job::default();
+            job.metadata
+                .namespace
+                .clone_from(&cron_job.metadata.namespace);
+            (job.metadata.name, job.metadata.uid) = (reference.name, reference.uid);
+            self.delete(cron_job, &job).await?;
         }
         cron_job.status.get_or_insert_default().active = None;
         Ok(())
     }
 
     async fn create(&self, cron_job: &mut CronJob, at: Timestamp, schedule: &Schedule) -> Outcome {
-        let job = due::job(cron_job, at, schedule.zone());
+        // As upstream, the job's annotation shows the time in UTC unless the CronJob names a zone.
+        let zone = cron_job
+            .spec
+            .time_zone
+            .as_ref()
+            .map_or(TimeZone::UTC, |_| schedule.zone().clone());
+        let job = due::job(cron_job, at, &zone);
         let namespace = cron_job.namespace().to_owned();
         let created = match self.context.client.create(Some(&namespace), &job).await {
             Ok(created) => {
@@ -341,9 +382,36 @@ impl CronJobController {
     }
 
     async fn clean_up_history(&self, cron_job: &CronJob, jobs: &[Arc<Job>]) -> Outcome {
+        let mut outcome = Ok(());
         for job in due::surplus_history(cron_job, jobs) {
-            self.delete(cron_job, &job).await?;
+            outcome = outcome.and(self.delete(cron_job, &job).await);
         }
-        Ok(())
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_changed_schedule_waits_for_its_next_time() {
+        let with = |schedule: &str| {
+            let cron_job = json!({"spec": {"schedule": schedule, "jobTemplate": {}}});
+            Arc::new(serde_json::from_value::<CronJob>(cron_job).expect("a cron job"))
+        };
+        let first_run = |old: Option<&str>, new| {
+            let change = Change::Applied {
+                old: old.map(with),
+                new: with(new),
+            };
+            first_run_of_new_schedule(&change, "Etc/GMT-1", Timestamp::UNIX_EPOCH)
+                .map(|at| at.as_second())
+        };
+        assert_eq!(first_run(Some("0 3 * * *"), "0 5 * * *"), Some(4 * 3600));
+        assert_eq!(first_run(Some("0 5 * * *"), "0 5 * * *"), None);
+        assert_eq!(first_run(None, "0 5 * * *"), None);
     }
 }
