@@ -110,6 +110,7 @@ struct Agent {
     config: Arc<AgentConfig>,
     tasks: Tasks,
     client: kube::Client,
+    heartbeat_client: kube::Client,
     /// The client for what pods need, which replays `store` while the node is offline.
     pods_client: kube::Client,
     store: node_offline::Store,
@@ -137,7 +138,11 @@ impl Agent {
     ) -> Result<Agent, AgentError> {
         let config = Arc::new(config);
         let (ca, identity) = (config.server_ca.clone(), config.client_identity.clone());
-        let (client, servers) = api::client(&config.servers, ca, identity)?;
+        let api::Clients {
+            general: client,
+            heartbeat: heartbeat_client,
+            servers,
+        } = api::Clients::new(&config.servers, ca, identity, &config.health)?;
         // Whoever writes there first reports a failure, and tries again.
         let _ = std::fs::create_dir_all(&config.data_dir);
         kernel_settings::apply();
@@ -173,6 +178,7 @@ impl Agent {
             config,
             tasks,
             client,
+            heartbeat_client,
             servers,
             machine,
         };
@@ -216,7 +222,7 @@ impl Agent {
             tasks.keep_running("runtime-labels", state, crate::runtime_class::label_node);
         }
         let lease = LeaseHolder {
-            client: self.client.clone(),
+            client: self.heartbeat_client.clone(),
             servers: self.servers.clone(),
             name: config.node_name.clone(),
             registration: self.registrar.state.subscribe(),
@@ -225,7 +231,7 @@ impl Agent {
         };
         tasks.keep_running("node-lease", lease, LeaseHolder::run);
         let heartbeat = Heartbeat {
-            client: self.client.clone(),
+            client: self.heartbeat_client.clone(),
             config: config.clone(),
             machine: self.machine.clone(),
             cri: self.runtime.cri.clone(),

@@ -1,34 +1,35 @@
-//! The client of the Kubernetes API: one HTTP/2 connection over mutual TLS, to whichever server responds.
+//! The client of the Kubernetes API: HTTP/2 connections over mutual TLS, to whichever server responds.
 //!
 //! It is here so that losing a master is a reconnect and not an error of everything that talks to it. It must not know what
 //! is asked. The list of servers lives in the connector: a connection that dies is opened again at the next server.
 
 mod connector;
+mod pool;
 mod servers;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use health::{Check, Health};
-use hyper_util::client::legacy::Client as HyperClient;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::{Body, ClientBuilder, middleware::BaseUriLayer};
-use tower::timeout::Timeout;
+use tower::BoxError;
 
 use crate::config::{Identity, Pem};
 use crate::error::AgentError;
 use crate::metrics::Timed;
 use connector::Connector;
+use pool::Pool;
 
 pub use servers::Servers;
 
-/// A silent connection is probed this often, so that a dead master is noticed.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// A probe unanswered for this long ends the connection, and with it all watches.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long any request waits for the head of its response: longer than an admission webhook may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(35);
 /// The same for the calls that keep the node alive, as the kubelet's.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How `EMFILE` and `ENFILE` read. The connector joins the errors of all servers into one text.
+const NO_DESCRIPTORS: &str = "Too many open files";
+const NO_DESCRIPTORS_FIX: &str = "raise LimitNOFILE of the agent's service, or fs.file-max";
 
 /// The name of the check that says whether a master serves this node.
 pub const CHECK: &str = "api-server";
@@ -38,31 +39,93 @@ pub fn check(health: &Health) -> Check {
     health.check(CHECK, fix)
 }
 
+/// The clients of a running agent.
+pub struct Clients {
+    /// For everything but heartbeats.
+    pub general: kube::Client,
+    /// For the node's Lease and status. It has a connection of its own, so that no other request can delay them.
+    pub heartbeat: kube::Client,
+    pub servers: Servers,
+}
+
+impl Clients {
+    pub fn new(
+        urls: &[String],
+        ca: Pem,
+        identity: Identity,
+        health: &Health,
+    ) -> Result<Clients, AgentError> {
+        let connector = Connector::new(Servers::parse(urls)?, ca, identity)?;
+        let checks = Checks {
+            heartbeats: check(health),
+            requests: health.check(
+                "api-requests",
+                "see `xebec status` on a master, and its log",
+            ),
+        };
+        checks.requests.pass();
+        Ok(Clients {
+            general: pooled(connector.clone(), Some(checks)),
+            heartbeat: pooled(connector.clone(), None),
+            servers: connector.servers,
+        })
+    }
+}
+
 /// A client of the API, and the servers that it may use.
 pub fn client(
     urls: &[String],
     ca: Pem,
     identity: Identity,
 ) -> Result<(kube::Client, Servers), AgentError> {
-    let servers = Servers::parse(urls)?;
-    let connector = Connector {
-        servers: servers.clone(),
-        ca,
-        identity,
-    };
-    connector.tls()?;
-    let hyper: HyperClient<Connector, Body> = HyperClient::builder(TokioExecutor::new())
-        .pool_timer(TokioTimer::new())
-        .timer(TokioTimer::new())
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .http2_keep_alive_while_idle(true)
-        .http2_adaptive_window(true)
-        .build(connector);
-    let base = http::Uri::from_static("https://kubernetes.default.svc");
-    let service = Timed::api(Timeout::new(hyper, REQUEST_TIMEOUT));
-    let builder = ClientBuilder::new(service, "default").with_layer(&BaseUriLayer::new(base));
-    Ok((builder.build(), servers))
+    let connector = Connector::new(Servers::parse(urls)?, ca, identity)?;
+    Ok((pooled(connector.clone(), None), connector.servers))
+}
+
+#[derive(Clone)]
+struct Checks {
+    heartbeats: Check,
+    requests: Check,
+}
+
+impl Checks {
+    /// While heartbeats fail too, their check has the cause.
+    fn timed_out(&self, request: &str) {
+        if self.heartbeats.passes() {
+            self.requests.fail(format_args!(
+                "the master responds to heartbeats, but not to {request} within {REQUEST_TIMEOUT:?}"
+            ));
+        }
+    }
+
+    fn failed(&self, cause: &str) {
+        if cause.contains(NO_DESCRIPTORS) {
+            let cause = format_args!("no further connection can be opened: {cause}");
+            self.requests.fail_with_fix(cause, NO_DESCRIPTORS_FIX);
+        }
+    }
+}
+
+/// It repeats no request that a master may have seen, unlike the clients that kube builds from a `Config`.
+fn pooled(connector: Connector, checks: Option<Checks>) -> kube::Client {
+    let pool = Arc::new(Pool::new(move || connector.clone().connect()));
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let (pool, checks) = (pool.clone(), checks.clone());
+        async move {
+            let (method, uri) = (request.method().clone(), request.uri().clone());
+            let outcome = tokio::time::timeout(REQUEST_TIMEOUT, pool.send(request)).await;
+            match (&outcome, checks) {
+                (_, None) => {}
+                (Ok(Ok(_)), Some(checks)) => checks.requests.pass(),
+                (Ok(Err(error)), Some(checks)) => checks.failed(&error.to_string()),
+                (Err(_), Some(checks)) => checks.timed_out(&format!("{method} {}", uri.path())),
+            }
+            outcome.map_err(|_| BoxError::from("request timed out"))?
+        }
+    });
+    let base = BaseUriLayer::new(http::Uri::from_static("https://kubernetes.default.svc"));
+    let builder = ClientBuilder::new(Timed::api(service), "default");
+    builder.with_layer(&base).build()
 }
 
 /// Gives a call less time than others have.
@@ -83,6 +146,10 @@ pub fn report(check: &Check, what: &str, error: &kube::Error) {
         None if is_dated.contains(&true) => check.fail_with_fix(
             format_args!("no master is trusted: {cause}"),
             "set the clock of this machine, or that of the masters",
+        ),
+        None if cause.contains(NO_DESCRIPTORS) => check.fail_with_fix(
+            format_args!("no connection to a master can be opened: {cause}"),
+            NO_DESCRIPTORS_FIX,
         ),
         None => check.fail(format_args!("no master responds: {cause}")),
         Some(401) => check.fail_with_fix(

@@ -10,6 +10,7 @@ mod configz;
 mod exec;
 mod limits;
 mod log_reader;
+mod log_watch;
 mod logs;
 mod metrics;
 mod node_logs;

@@ -6,6 +6,7 @@ mod cgroups;
 mod devices;
 mod everyday;
 mod eviction;
+mod full;
 mod gc;
 mod offline;
 mod pods;

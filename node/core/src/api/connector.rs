@@ -6,9 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -29,41 +27,52 @@ const HEAD_START: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(super) struct Connector {
     pub(super) servers: Servers,
-    pub(super) ca: Pem,
-    pub(super) identity: Identity,
+    ca: Pem,
+    identity: Identity,
 }
 
 impl Connector {
-    pub(super) fn tls(&self) -> Result<TlsConnector, AgentError> {
+    /// Fails if the certificates are unusable now. They are read again for each connection.
+    pub(super) fn new(servers: Servers, ca: Pem, identity: Identity) -> Result<Self, AgentError> {
+        let connector = Connector {
+            servers,
+            ca,
+            identity,
+        };
+        connector.tls()?;
+        Ok(connector)
+    }
+
+    fn tls(&self) -> Result<TlsConnector, AgentError> {
         let config = tls::client_config(&self.ca, &self.identity)?;
         Ok(TlsConnector::from(Arc::new(config)))
     }
 
-    async fn connect(self) -> io::Result<ApiStream> {
+    pub(super) async fn connect(self) -> io::Result<ApiStream> {
         let tls = &self.tls().map_err(io::Error::other)?;
-        let (index, stream) =
-            first_to_connect(self.servers.in_failover_order(), |server| open(tls, server)).await?;
-        self.servers.connected(index, &stream.1);
+        let servers = self.servers.in_failover_order();
+        let (server, stream) = first_to_connect(servers, |server| open(tls, server)).await?;
+        self.servers.connected(server, &stream.1);
         Ok(stream)
     }
 }
 
 /// The error names every server with its own cause.
 async fn first_to_connect<T, F: Future<Output = io::Result<T>>>(
-    servers: Vec<(usize, Server)>,
+    servers: Vec<Server>,
     open: impl Fn(Server) -> F,
-) -> io::Result<(usize, T)> {
+) -> io::Result<(Server, T)> {
     let (mut servers, mut attempts) = (servers.into_iter(), FuturesUnordered::new());
     let mut errors = Vec::new();
     loop {
-        if let Some((index, server)) = servers.next() {
-            let (url, opening) = (server.url(), timeout(CONNECT_TIMEOUT, open(server)));
-            attempts.push(async move { (index, url, opening.await) });
+        if let Some(server) = servers.next() {
+            let opening = timeout(CONNECT_TIMEOUT, open(server.clone()));
+            attempts.push(async move { (server.url(), server, opening.await) });
         }
         match timeout(HEAD_START, attempts.next()).await {
-            Ok(Some((index, _, Ok(Ok(stream))))) => return Ok((index, stream)),
-            Ok(Some((_, url, Ok(Err(error))))) => errors.push(format!("{url}: {error}")),
-            Ok(Some((_, url, Err(_)))) => errors.push(format!("{url}: connection timed out")),
+            Ok(Some((_, server, Ok(Ok(stream))))) => return Ok((server, stream)),
+            Ok(Some((url, _, Ok(Err(error))))) => errors.push(format!("{url}: {error}")),
+            Ok(Some((url, _, Err(_)))) => errors.push(format!("{url}: connection timed out")),
             Ok(None) => break,
             Err(_) => {}
         }
@@ -81,32 +90,8 @@ async fn open(tls: &TlsConnector, server: Server) -> io::Result<ApiStream> {
     Ok(ApiStream(TokioIo::new(stream.await?), Arc::new(socket)))
 }
 
-impl tower::Service<http::Uri> for Connector {
-    type Response = ApiStream;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<ApiStream>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: http::Uri) -> Self::Future {
-        Box::pin(self.clone().connect())
-    }
-}
-
-/// A TLS stream that reports to hyper whether HTTP/2 was agreed, and a second handle of its socket by which others can close it.
+/// A TLS stream, and a second handle of its socket by which others can close it.
 pub(super) struct ApiStream(TokioIo<TlsStream<TcpStream>>, Arc<std::net::TcpStream>);
-
-impl Connection for ApiStream {
-    fn connected(&self) -> Connected {
-        let (_, session) = self.0.inner().get_ref();
-        match session.alpn_protocol() {
-            Some(b"h2") => Connected::new().negotiated_h2(),
-            _ => Connected::new(),
-        }
-    }
-}
 
 impl hyper::rt::Read for ApiStream {
     fn poll_read(
@@ -140,7 +125,7 @@ impl hyper::rt::Write for ApiStream {
 mod tests {
     use super::*;
 
-    async fn try_all(hosts: &[&str]) -> (io::Result<usize>, u64) {
+    async fn try_all(hosts: &[&str]) -> (io::Result<String>, u64) {
         let urls: Vec<String> = hosts.iter().map(|h| format!("https://{h}:1")).collect();
         let open = |server: Server| async move {
             match server.host.as_str() {
@@ -153,15 +138,15 @@ mod tests {
         let outcome =
             first_to_connect(Servers::parse(&urls).unwrap().in_failover_order(), open).await;
         (
-            outcome.map(|(index, ())| index),
+            outcome.map(|(server, ())| server.host),
             started.elapsed().as_secs(),
         )
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_costs_a_second_and_a_foreign_one_nothing() {
-        let (index, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
-        assert_eq!((index.unwrap(), seconds), (3, 2));
+        let (host, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
+        assert_eq!((host.unwrap(), seconds), ("good".into(), 2));
         let (error, seconds) = try_all(&["silent", "foreign"]).await;
         let both = "https://foreign:1: unknown issuer; https://silent:1: connection timed out";
         assert_eq!((error.unwrap_err().to_string(), seconds), (both.into(), 5));

@@ -49,8 +49,22 @@ pub struct Servers {
     list: Arc<RwLock<Vec<Server>>>,
     current: Arc<AtomicUsize>,
     changes: watch::Sender<()>,
-    /// The connections that are open.
-    sockets: Arc<Mutex<Vec<Weak<TcpStream>>>>,
+    open: Arc<Mutex<OpenConnections>>,
+}
+
+#[derive(Default)]
+struct OpenConnections {
+    server: Option<Server>,
+    sockets: Vec<Weak<TcpStream>>,
+}
+
+impl OpenConnections {
+    fn close(&mut self) {
+        for socket in self.sockets.drain(..).filter_map(|socket| socket.upgrade()) {
+            // It may have ended already.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+    }
 }
 
 impl Servers {
@@ -67,7 +81,7 @@ impl Servers {
             list: Arc::new(RwLock::new(list)),
             current: Arc::default(),
             changes: watch::Sender::new(()),
-            sockets: Arc::default(),
+            open: Arc::default(),
         })
     }
 
@@ -111,20 +125,23 @@ impl Servers {
         list[self.current.load(Ordering::Relaxed) % list.len()].url()
     }
 
-    pub(super) fn connected(&self, index: usize, socket: &Arc<TcpStream>) {
-        self.current.store(index, Ordering::Relaxed);
-        let mut sockets = self.sockets.lock();
-        sockets.retain(|socket| socket.strong_count() > 0);
-        sockets.push(Arc::downgrade(socket));
+    /// Closes the connections to other servers: heartbeats tell whether a server works only if watches go to the same one.
+    pub(super) fn connected(&self, server: Server, socket: &Arc<TcpStream>) {
+        let mut open = self.open.lock();
+        if let Some(index) = self.list.read().iter().position(|known| *known == server) {
+            self.current.store(index, Ordering::Relaxed);
+        }
+        if open.server.as_ref() != Some(&server) {
+            open.close();
+        }
+        open.server = Some(server);
+        open.sockets.retain(|socket| socket.strong_count() > 0);
+        open.sockets.push(Arc::downgrade(socket));
     }
 
-    /// Closes the connection. The next one shows the certificate that is on the disk now.
+    /// Closes all connections. The next ones show the certificate that is on the disk now.
     pub fn reconnect(&self) {
-        let sockets = std::mem::take(&mut *self.sockets.lock());
-        for socket in sockets.iter().filter_map(Weak::upgrade) {
-            // It may have ended already.
-            let _ = socket.shutdown(Shutdown::Both);
-        }
+        self.open.lock().close();
     }
 
     /// Leaves a server that keeps failing so, if another connection may fare better.
@@ -141,12 +158,11 @@ impl Servers {
     }
 
     /// The servers, the one that responded last first.
-    pub(super) fn in_failover_order(&self) -> Vec<(usize, Server)> {
+    pub(super) fn in_failover_order(&self) -> Vec<Server> {
         let list = self.list.read();
         let start = self.current.load(Ordering::Relaxed) % list.len();
         (0..list.len())
-            .map(|i| (start + i) % list.len())
-            .map(|i| (i, list[i].clone()))
+            .map(|i| list[(start + i) % list.len()].clone())
             .collect()
     }
 }
@@ -179,7 +195,7 @@ mod tests {
         let hosts: Vec<String> = servers
             .in_failover_order()
             .into_iter()
-            .map(|(_, s)| s.host)
+            .map(|s| s.host)
             .collect();
         assert_eq!(hosts, ["b", "a"]);
     }
@@ -194,14 +210,14 @@ mod tests {
         let hosts: Vec<String> = servers
             .in_failover_order()
             .into_iter()
-            .map(|(_, s)| s.host)
+            .map(|s| s.host)
             .collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.1"]);
         servers.learn(vec![([10, 0, 0, 3].into(), 6443)]);
         let hosts: Vec<String> = servers
             .in_failover_order()
             .into_iter()
-            .map(|(_, s)| s.host)
+            .map(|s| s.host)
             .collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.3"]);
     }
@@ -211,10 +227,25 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
-        servers.connected(0, &socket);
+        servers.connected(servers.in_failover_order().remove(0), &socket);
         servers.fail_over(&kube::Error::Service("no response".into()));
-        assert_eq!(servers.in_failover_order()[0].1.host, "b");
+        assert_eq!(servers.in_failover_order()[0].host, "b");
         assert!(std::io::Write::write(&mut &*socket, b"x").is_err());
+    }
+
+    #[test]
+    fn all_connections_lead_to_one_server() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
+        let known = servers.in_failover_order();
+        let sockets = [0, 0, 1, 1].map(|index| {
+            let socket = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+            servers.connected(known[index].clone(), &socket);
+            socket
+        });
+        let is_open = sockets.map(|socket| std::io::Write::write(&mut &*socket, b"x").is_ok());
+        assert_eq!(is_open, [false, false, true, true]);
+        assert_eq!(servers.current_url(), "https://b:2");
     }
 
     #[test]
@@ -225,7 +256,7 @@ mod tests {
         let ports: Vec<u16> = servers
             .in_failover_order()
             .into_iter()
-            .map(|(_, s)| s.port)
+            .map(|s| s.port)
             .collect();
         assert_eq!(ports, [6444, 6445, 6443]);
     }

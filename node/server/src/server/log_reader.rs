@@ -11,15 +11,15 @@ use futures::Stream;
 use jiff::Timestamp;
 use k8s_cri::v1::ContainerState;
 use k8s_openapi::jiff;
-use node_core::dir_watch::DirWatch;
 use node_pods::dispatch::Pods;
 use node_runtime::cri::Cri;
 use node_runtime::logs::{Entry, parse};
-use rustix::fs::inotify::WatchFlags;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeekExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+
+use super::log_watch::LogWatch;
 
 /// Bytes read at a time.
 const CHUNK: usize = 64 * 1024;
@@ -79,14 +79,9 @@ struct Reader {
 
 impl Reader {
     async fn run(mut self, pods: &Pods, cri: &Cri, id: &str) -> std::io::Result<()> {
-        let directory = self.path.parent().unwrap_or(Path::new("/")).to_path_buf();
-        let flags = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
+        let directory = self.path.parent().unwrap_or(Path::new("/"));
         // Watched before the first read, so that no line comes in between.
-        let watch = if self.format.options.follow {
-            Some(DirWatch::new(&directory, flags)?)
-        } else {
-            None
-        };
+        let watch = self.format.options.follow.then(|| LogWatch::new(directory));
         let mut runtime_changes = pods.runtime_changes();
         let mut file = File::open(&self.path).await?;
         let length = file.metadata().await?.len();
@@ -115,7 +110,7 @@ impl Reader {
                 }
             }
             ask = tokio::select! {
-                changes = watch.changes() => changes.map(|_| false)?,
+                changed = watch.changed() => changed.map(|()| false)?,
                 _ = runtime_changes.changed() => true,
             };
         }
