@@ -3,20 +3,18 @@
 //! Upstream: `pkg/probe/http`.
 
 mod redirect;
+mod send;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Version;
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_util::task::AbortOnDropHandle;
 
 /// The most of a response that is read, in bytes, as the kubelet's.
 const BODY_LIMIT: usize = 10 * 1024;
@@ -204,39 +202,51 @@ impl Target {
                 authority: self.authority(),
                 source,
             })?;
-        if !self.https {
-            return self.request(tcp, user_agent).await;
-        }
-        let name = ServerName::try_from(self.host.clone())?;
-        let tls =
-            tokio_rustls::TlsConnector::from(Arc::new(node_core::tls::unverified_client_config()));
-        self.request(tls.connect(name, tcp).await.map_err(tls_error)?, user_agent)
-            .await
+        let (response, _driver) = if self.https {
+            let mut config = node_core::tls::unverified_client_config();
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            let name = ServerName::try_from(self.host.clone())?;
+            let connecting = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp);
+            let tls = connecting.await.map_err(tls_error)?;
+            match tls.get_ref().1.alpn_protocol() {
+                Some(b"h2") => send::http2(tls, self.request(user_agent, Version::HTTP_2)?).await?,
+                _ => send::http1(tls, self.request(user_agent, Version::HTTP_11)?).await?,
+            }
+        } else {
+            send::http1(tcp, self.request(user_agent, Version::HTTP_11)?).await?
+        };
+        let status = response.status().as_u16();
+        let location = response.headers().get("Location").map(|l| l.as_bytes());
+        let location = location
+            .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
+            .map(|l| String::from_utf8_lossy(l).into_owned());
+        // A body that is longer than what is read, or never ends, is no failure.
+        let body = Limited::new(response.into_body(), BODY_LIMIT)
+            .collect()
+            .await;
+        let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
+        Ok(Response {
+            status,
+            body: String::from_utf8_lossy(&bytes).into_owned(),
+            location,
+        })
     }
 
-    async fn request<S>(&self, stream: S, user_agent: &str) -> Result<Response, RequestError>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-            .title_case_headers(true)
-            .handshake(TokioIo::new(stream))
-            .await?;
-        let driver = AbortOnDropHandle::new(tokio::spawn(connection));
+    fn request(&self, user_agent: &str, version: Version) -> http::Result<send::Request> {
         let own = |name: &str| {
-            self.headers
-                .iter()
+            let mut headers = self.headers.iter();
+            headers
                 .find(|(n, _)| n.eq_ignore_ascii_case(name))
                 .map(|(_, v)| v.clone())
         };
-        let mut request = http::Request::get(&self.path)
-            .header(
-                "Host",
-                own("Host")
-                    .filter(|host| !host.is_empty())
-                    .unwrap_or_else(|| self.authority()),
-            )
-            .header("Connection", "close");
+        let host = own("Host").filter(|host| !host.is_empty());
+        let host = host.unwrap_or_else(|| self.authority());
+        let mut request = match version {
+            Version::HTTP_2 => http::Request::get(format!("https://{host}{}", self.path)),
+            _ => http::Request::get(&self.path)
+                .header("Host", host)
+                .header("Connection", "close"),
+        };
         for (name, default) in [("User-Agent", user_agent), ("Accept", "*/*")] {
             if own(name).is_none() {
                 request = request.header(name, default);
@@ -250,24 +260,7 @@ impl Target {
                 _ => request = request.header(name, value),
             }
         }
-        let request = request.body(Empty::<Bytes>::new())?;
-        let response = sender.send_request(request).await?;
-        let status = response.status().as_u16();
-        let location = response.headers().get("Location").map(|l| l.as_bytes());
-        let location = location
-            .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
-            .map(|l| String::from_utf8_lossy(l).into_owned());
-        // A body that is longer than what is read, or never ends, is no failure.
-        let body = Limited::new(response.into_body(), BODY_LIMIT)
-            .collect()
-            .await;
-        driver.abort();
-        let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
-        Ok(Response {
-            status,
-            body: String::from_utf8_lossy(&bytes).into_owned(),
-            location,
-        })
+        request.version(version).body(Empty::new())
     }
 }
 
