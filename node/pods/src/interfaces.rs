@@ -17,6 +17,7 @@ use node_core::requirements::PodResources;
 use node_core::self_fence::Contact;
 use node_core::termination::Records;
 use node_resources::allocation::Allocations;
+use node_resources::cgroups::CgroupError;
 use node_resources::devices::DeviceError;
 use node_volumes::{Mounted, OperationError, VolumeError};
 use serde_json::Value;
@@ -147,7 +148,7 @@ pub trait Api: Send + Sync {
 /// The cgroups and devices of pods.
 #[async_trait]
 pub trait Resources: Send + Sync {
-    async fn create_cgroup(&self, pod: &Pod);
+    async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError>;
     async fn limit_cgroup(&self, pod: &Pod, limits: PodResources);
     async fn remove_cgroup(&self, uid: &str);
     /// In bytes.

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use health::Health;
 use k8s_cri::v1::{ContainerState, PodSandboxState};
 use node_core::pod_set::PodSet;
 use node_core::{labels, metrics, spec};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::Pods;
@@ -27,6 +29,8 @@ const RELIST_DELAYS: [Duration; 3] = [
     Duration::from_millis(200),
     Duration::from_secs(1),
 ];
+/// After so long without a listing the node is not ready, as with the kubelet.
+const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 /// Wait before a broken stream is opened again.
 const REOPEN: Duration = Duration::from_secs(1);
 
@@ -41,16 +45,35 @@ struct Relist {
 type Signature = Vec<(String, i32)>;
 
 /// Watches the runtime until `stop`.
-pub async fn run(pods: Arc<Pods>, stop: CancellationToken) {
+pub async fn run((pods, health): (Arc<Pods>, Health), stop: CancellationToken) {
+    let listed = Arc::new(Notify::new());
     let mut pleg = Pleg {
         runtime: pods.deps.runtime.clone(),
         pods,
         seen: BTreeMap::new(),
+        listed: listed.clone(),
     };
     tokio::select! {
         biased;
         () = pleg.watch_events() => {}
+        () = report(&listed, &health) => {}
         () = stop.cancelled() => {}
+    }
+}
+
+/// A runtime may answer for its version and status, and yet hang when it is asked for its containers. No pod starts then.
+async fn report(listed: &Notify, health: &Health) {
+    let check = health.check(
+        "runtime-pleg",
+        "see the container runtime's log, and restart it",
+    );
+    loop {
+        match tokio::time::timeout(RELIST_THRESHOLD, listed.notified()).await {
+            Ok(()) => check.pass(),
+            Err(_) => check.fail(format_args!(
+                "PLEG is not healthy: the container runtime has not listed its containers for {RELIST_THRESHOLD:?}"
+            )),
+        }
     }
 }
 
@@ -58,6 +81,8 @@ struct Pleg {
     runtime: Arc<dyn Runtime>,
     pods: Arc<Pods>,
     seen: BTreeMap<String, Signature>,
+    /// Notified of each listing that succeeds.
+    listed: Arc<Notify>,
 }
 
 impl Pleg {
@@ -149,6 +174,7 @@ impl Pleg {
             }
         };
         metrics::relisted(begun);
+        self.listed.notify_one();
         let up = sandboxes
             .iter()
             .filter(|s| s.state() == PodSandboxState::SandboxReady)
@@ -200,6 +226,24 @@ fn reflects(triggers: &[Trigger], listed: &Relist) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_check_fails_after_three_minutes_without_a_listing() {
+        let (listed, health) = (Notify::new(), Health::default());
+        let scenario = async {
+            for (lists, seconds, problems) in [(false, 179, 0), (false, 2, 1), (true, 1, 0)] {
+                if lists {
+                    listed.notify_one();
+                }
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                assert_eq!(health.problems().len(), problems, "{seconds}");
+            }
+        };
+        tokio::select! {
+            () = report(&listed, &health) => unreachable!("it never returns"),
+            () = scenario => {}
+        }
+    }
 
     #[test]
     fn an_end_is_answered_when_the_listing_shows_it() {

@@ -49,7 +49,7 @@ static DURATIONS: HistogramVec<1> = Component::Kubelet.histogram(
 
 /// Why a limit is not in effect.
 #[derive(Debug, thiserror::Error)]
-enum CgroupError {
+pub enum CgroupError {
     #[error("cannot write {}: {source}", path.display())]
     File {
         path: PathBuf,
@@ -193,19 +193,27 @@ impl Cgroups {
     }
 
     /// Prepares the pod's cgroup for a new sandbox.
-    pub async fn create_pod(&self, pod: &Pod) {
+    ///
+    /// # Errors
+    /// If that fails for a pod with limits of its own, which nothing else would enforce. The runtime enforces those of containers.
+    pub async fn create_pod(&self, pod: &Pod) -> Result<(), CgroupError> {
         let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
         let started = Instant::now();
         self.remove(&cgroup, self.driver.other()).await;
-        self.set(pod, self.driver, pod_resources(pod)).await;
+        let outcome = self.set(pod, self.driver, pod_resources(pod)).await;
         DURATIONS.with(["create"]).observe_since(started);
+        let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+        match resources.and_then(|resources| resources.limits.as_ref()) {
+            Some(limits) if !limits.is_empty() => outcome,
+            _ => Ok(()),
+        }
     }
 
     /// Sets what the pod as a whole may use.
     pub async fn limit_pod(&self, pod: &Pod, sum: PodResources) {
         let _writing = self.writing.lock().await;
         let started = Instant::now();
-        self.set(pod, self.driver_of(&Cgroup::of(pod)), sum).await;
+        let _ = self.set(pod, self.driver_of(&Cgroup::of(pod)), sum).await;
         DURATIONS.with(["update"]).observe_since(started);
     }
 
@@ -259,11 +267,12 @@ impl Cgroups {
         }
     }
 
-    async fn set(&self, pod: &Pod, driver: Driver, sum: PodResources) {
+    async fn set(&self, pod: &Pod, driver: Driver, sum: PodResources) -> Result<(), CgroupError> {
         let limits = self.expressible(driver, self.pod_limits(pod, sum));
-        if let Err(error) = self.apply(&Cgroup::of(pod), driver, &limits).await {
-            tracing::warn!(%error, "failed to set the limits of the pod's cgroup");
-        }
+        let outcome = self.apply(&Cgroup::of(pod), driver, &limits).await;
+        outcome.inspect_err(
+            |error| tracing::warn!(%error, "failed to set the limits of the pod's cgroup"),
+        )
     }
 
     async fn apply(

@@ -39,6 +39,15 @@ pub fn has_imported_archives(agent_dir: &Path) -> bool {
     files.all(|file| record.contains(&file.file_name().to_string_lossy()))
 }
 
+/// The names of the images whose archives are still in the folder of the agent with this directory.
+pub(crate) fn archived_images(agent_dir: &Path) -> Vec<String> {
+    let record = record::Record::load(&agent_dir.join(RECORD));
+    let present = record
+        .images()
+        .filter(|(archive, _)| agent_dir.join(ARCHIVES).join(archive).exists());
+    present.flat_map(|(_, images)| images.to_vec()).collect()
+}
+
 /// Where images come from and go to.
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {

@@ -27,7 +27,7 @@ use node_resources::cgroups::reserved::allocatable;
 use node_resources::machine::Machine;
 use node_runtime::cri::runtime_features::RuntimeFeatures;
 use node_runtime::images::node_credentials::NodeCredentials;
-use node_runtime::images::pull::PullRecords;
+use node_runtime::images::pull::{PullLimits, PullRecords};
 use node_volumes::{ImageVolumes, LocalVolumes, Volumes};
 
 use super::Agent;
@@ -116,6 +116,7 @@ impl Parts {
             recorder: agent.recorder.clone(),
             runtime_features: agent.runtime_features.clone(),
             pull_records: self.pull_records.clone(),
+            pull_limits: PullLimits::new(&config.kubelet),
             node_credentials: NodeCredentials::new(config),
             kernel: Kernel::read(signed(agent.machine.memory_bytes), &self.cgroups),
             volumes: volumes.clone(),

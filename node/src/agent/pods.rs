@@ -42,7 +42,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     let pods = parts.pods(agent);
     let saved = pods.restore().await;
     tasks.keep_running("clock-watch", pods.clone(), Pods::watch_clock_steps);
-    tasks.supervise("pleg", pods.clone(), pleg::run);
+    tasks.supervise("pleg", (pods.clone(), config.health.clone()), pleg::run);
     let directory = (parts.volumes.kubelet_dir().clone(), config.health.clone());
     tasks.keep_running(
         "kubelet-directory-task",

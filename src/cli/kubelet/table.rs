@@ -24,6 +24,8 @@ const POLICIES: [(&str, CpuManagerPolicy); 2] = [
     ("static", CpuManagerPolicy::Static),
 ];
 const SWAP: [(&str, bool); 3] = [("NoSwap", false), ("LimitedSwap", true), ("", false)];
+const VERIFICATION: [(&str, bool); 2] =
+    [("NeverVerifyPreloadedImages", true), ("NeverVerify", false)];
 const PROVIDERS: [(&str, bool); 2] = [("external", true), ("", false)];
 
 /// The setting at this place of `Settings`, with the function that parses it and the one that prints it.
@@ -210,4 +212,15 @@ const RUNTIME: &[Row] = &[
         "CredentialProviderConfig: programs that give credentials for registries [default: /etc/xebec/credential-providers.yaml]"),
     row(same("", "image-credential-provider-bin-dir"), Path, "DIR", at!(runtime.image_credential_provider_bin_dir, path, path_text),
         "Directory of these programs [default: /etc/xebec/credential-providers]"),
+    row(same("serializeImagePulls", "serialize-image-pulls"), Switch, "BOOL", at!(config.serialize_image_pulls, switch, plain),
+        "Pull one image at a time"),
+    row(["maxParallelImagePulls", "", "max-parallel-image-pulls"], Number, "NUMBER", at!(config.max_parallel_image_pulls, |t| number(t, 0..=u16::MAX), plain),
+        "Maximum number of images that are pulled at once; 0 sets no limit"),
+    row(same("registryPullQPS", "registry-qps"), Number, "NUMBER", at!(config.registry_pull_qps, |t| number(t, 0..=i32::MAX.unsigned_abs()), plain),
+        "Maximum number of pulls that begin in a second; 0 sets no limit"),
+    row(same("registryBurst", "registry-burst"), Number, "NUMBER", at!(config.registry_burst, |t| number(t, 0..=i32::MAX.unsigned_abs()), plain),
+        "Number of pulls that may begin at once in spite of --registry-qps"),
+    row(["imagePullCredentialsVerificationPolicy", "", "image-pull-credentials-verification-policy"], Text, "POLICY",
+        at!(config.verify_image_pull_credentials, |t| choice(t, &VERIFICATION), |v| choice_text(v, &VERIFICATION)),
+        "`NeverVerify` lets every pod use an image that another pod has pulled with credentials"),
 ];

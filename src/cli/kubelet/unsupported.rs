@@ -39,7 +39,6 @@ const ACCESS: &str =
     "the agent's API always authenticates and authorizes; --read-only-port serves without that";
 const RATE: &str = "the agent does not limit this rate";
 const EVENT_RATE: &str = "the agent limits Events for each object";
-const PULLS: &str = "the agent pulls images in parallel";
 const PROFILING: &str = "the agent has no profiling or debug flags endpoints";
 const HEARTBEAT: &str = "the times of the node's Lease and status are fixed";
 const CLUSTER: &str = "all nodes get it from the masters' flag of this name";
@@ -154,11 +153,6 @@ pub(super) static ROWS: &[Row] = &[
     needless("", "maximum-dead-containers-per-container", DEAD),
     needless("runtimeRequestTimeout", "runtime-request-timeout", "calls may take two minutes, and pulls any time"),
     needless("imageServiceEndpoint", "image-service-endpoint", "images are managed through the container runtime's endpoint"),
-    needless("serializeImagePulls", "serialize-image-pulls", PULLS),
-    needless("maxParallelImagePulls", "", PULLS),
-    needless("registryPullQPS", "registry-qps", RATE),
-    needless("registryBurst", "registry-burst", RATE),
-    only("imagePullCredentialsVerificationPolicy", "", &["NeverVerifyPreloadedImages"], "the policy is fixed; remove it"),
     only("preloadedImagesVerificationAllowlist", "", &[], "all pods may use preloaded images; remove it"),
 
     // The network

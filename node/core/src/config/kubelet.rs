@@ -73,6 +73,14 @@ pub struct KubeletConfig {
     /// The present one included.
     pub container_log_max_files: usize,
     pub container_log_monitor_interval: Duration,
+    pub serialize_image_pulls: bool,
+    /// Zero: no limit, unless pulls are serialized.
+    pub max_parallel_image_pulls: u16,
+    /// Zero: no limit.
+    pub registry_pull_qps: u32,
+    pub registry_burst: u32,
+    /// False for the `imagePullCredentialsVerificationPolicy` `NeverVerify`.
+    pub verify_image_pull_credentials: bool,
     /// 100 turns the collection by usage off.
     pub image_gc_high_threshold_percent: u8,
     pub image_gc_low_threshold_percent: u8,
@@ -127,6 +135,11 @@ impl Default for KubeletConfig {
             container_log_max_size: 10 << 20,
             container_log_max_files: 5,
             container_log_monitor_interval: Duration::from_secs(10),
+            serialize_image_pulls: false,
+            max_parallel_image_pulls: 0,
+            registry_pull_qps: 0,
+            registry_burst: 10,
+            verify_image_pull_credentials: true,
             image_gc_high_threshold_percent: 85,
             image_gc_low_threshold_percent: 80,
             image_minimum_gc_age: Duration::from_secs(120),

@@ -94,6 +94,8 @@ impl HostLauncher {
             cri: &self.cri,
             recorder: &self.recorder,
             records: &self.pull_records,
+            limits: &self.pull_limits,
+            verifies_credentials: self.config.kubelet.verify_image_pull_credentials,
             node_credentials: &self.node_credentials,
             pod,
             image_request,

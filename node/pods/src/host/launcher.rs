@@ -17,7 +17,7 @@ use node_core::{api, spec};
 use node_runtime::cri::Cri;
 use node_runtime::cri::runtime_features::{HandlerFeatures, SharedFeatures};
 use node_runtime::images::node_credentials::NodeCredentials;
-use node_runtime::images::pull::{PullBackoff, PullRecords};
+use node_runtime::images::pull::{PullBackoff, PullLimits, PullRecords};
 use node_runtime::logs;
 
 use super::{HostResources, HostVolumes};
@@ -55,6 +55,7 @@ pub struct HostLauncher {
     pub recorder: Recorder,
     pub runtime_features: SharedFeatures,
     pub pull_records: Arc<PullRecords>,
+    pub pull_limits: PullLimits,
     pub node_credentials: NodeCredentials,
     pub kernel: Kernel,
     pub volumes: Arc<HostVolumes>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use node_core::requirements::PodResources;
-use node_resources::cgroups::Cgroups;
+use node_resources::cgroups::{CgroupError, Cgroups};
 use node_resources::devices::{DeviceError, Devices};
 
 use crate::interfaces::Resources;
@@ -17,9 +17,10 @@ pub struct HostResources {
 
 #[async_trait]
 impl Resources for HostResources {
-    async fn create_cgroup(&self, pod: &Pod) {
-        self.cgroups.create_pod(pod).await;
+    async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError> {
+        let outcome = self.cgroups.create_pod(pod).await;
         self.cgroups.update_qos_cgroups();
+        outcome
     }
 
     async fn limit_cgroup(&self, pod: &Pod, limits: PodResources) {

@@ -86,7 +86,7 @@ impl Agent {
             shutdown: shutdown.clone(),
             plan: Plan::of(&KubeletConfig::default()).expect("graceful shutdown is on by default"),
         };
-        let pleg = pleg::run(pods.clone(), stop.clone());
+        let pleg = pleg::run((pods.clone(), Default::default()), stop.clone());
         let task = tokio::spawn(async move {
             let pods = manager.pods.clone();
             pods.restore().await;

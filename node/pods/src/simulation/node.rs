@@ -10,6 +10,7 @@ use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use node_core::requirements::{PodResources, amounts};
 use node_core::{labels, spec};
+use node_resources::cgroups::CgroupError;
 use node_resources::devices::DeviceError;
 use node_runtime::images::pull::PullBackoff;
 use node_volumes::{Mounted, OperationError, VolumeError};
@@ -110,8 +111,9 @@ impl Volumes for World {
 
 #[async_trait]
 impl Resources for World {
-    async fn create_cgroup(&self, pod: &Pod) {
+    async fn create_cgroup(&self, pod: &Pod) -> Result<(), CgroupError> {
         self.hold(pod, "cgroup");
+        Ok(())
     }
 
     async fn limit_cgroup(&self, pod: &Pod, _: PodResources) {

@@ -22,7 +22,7 @@ const MAX_MESSAGE: u64 = 16 << 20;
 type Header<Fields> = (u8, u8, u8, u8, u32, u32, Fields);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
+pub enum CallError {
     #[error("{SOCKET}: {0}")]
     Socket(#[from] io::Error),
     #[error("invalid D-Bus message: {0}")]

@@ -110,9 +110,24 @@ async fn limits_can_be_turned_off() {
     node.cgroups.restore_shared(0, Lower::Raise).await.unwrap();
     node.assert_has("/kubepods", &[Limit::Memory(Some(1000 * MI))]);
     let pod = pod("a", json!({"limits": {"cpu": "1"}}));
-    node.cgroups.create_pod(&pod).await;
+    node.cgroups.create_pod(&pod).await.expect("a cgroup");
     let limits = [Limit::Shares(1024), Limit::Quota(None), Limit::Pids(None)];
     node.assert_has("/kubepods/burstable/poda", &limits);
+}
+
+#[tokio::test]
+async fn a_pod_whose_own_limits_cannot_be_set_gets_no_sandbox() {
+    let node = Node::new(true, &KubeletConfig::default());
+    let kubepods = node.cgroups.directory("memory", "/kubepods");
+    std::fs::write(kubepods, "a file in place of the directory").unwrap();
+    let limits = json!({"limits": {"memory": "64Mi"}});
+    let mut pod = Pod::clone(&pod("a", limits.clone()));
+    assert!(
+        node.cgroups.create_pod(&pod).await.is_ok(),
+        "the runtime limits containers"
+    );
+    pod.spec.as_mut().unwrap().resources = serde_json::from_value(limits).unwrap();
+    assert!(node.cgroups.create_pod(&pod).await.is_err());
 }
 
 #[tokio::test]
@@ -120,7 +135,7 @@ async fn lifted_limits_come_back_and_lower_ones_stay() {
     for node in Node::both() {
         let cgroups = &node.cgroups;
         let pod = pod("a", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
-        cgroups.create_pod(&pod).await;
+        cgroups.create_pod(&pod).await.expect("a cgroup");
         let of_pod = [
             Limit::Shares(512),
             Limit::Quota(Some(50_000)),
@@ -157,7 +172,7 @@ async fn a_new_memory_limit_waits_until_the_pods_fit() {
 async fn a_pod_of_the_other_driver_stays_where_it_is() {
     for mut node in Node::both() {
         let (old, new) = (pod("a", json!({})), pod("b", json!({})));
-        node.cgroups.create_pod(&old).await;
+        node.cgroups.create_pod(&old).await.expect("a cgroup");
         node.cgroups.driver = Driver::Systemd;
         assert_eq!(node.cgroups.pod_parent(&old), "/kubepods/besteffort/poda");
         assert_eq!(

@@ -284,6 +284,20 @@ async fn import(agent: &Agent) {
     let record = agent.dir.join("containerd/root/xebec-imported.json");
     until("the import is recorded", async || record.exists()).await;
     agent.until_image(IMAGE).await;
+    let images = Api::new(&agent.cri).images().await.expect("images");
+    let target = images
+        .into_iter()
+        .find(|image| image.name == IMAGE)
+        .and_then(|image| image.target);
+    let pinned = format!("{IMAGE}@{}", target.expect("a manifest").digest);
+    let is_found = async || {
+        agent
+            .cri
+            .image_status(&pinned)
+            .await
+            .is_ok_and(|image| image.is_some())
+    };
+    until("the image is found by its digest", is_found).await;
 }
 
 async fn remove(cri: &Cri, pods: &[Pod]) {

@@ -1,6 +1,6 @@
 //! Deletes unused images: those beyond the maximum age, and others until the disk has space again.
 //!
-//! It spares what cannot be pulled again, and what a container or an unfinished pod of this node needs.
+//! It spares what `policy` protects, and what a container or an unfinished pod of this node needs.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
@@ -12,6 +12,7 @@ use node_core::{metrics, spec};
 use tonic::{Code, Status};
 
 use super::{Collector, policy};
+use crate::images::archived_images;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -99,6 +100,7 @@ impl Collector {
             .chain(others.into_iter().map(|o| (o, "space")))
             .collect();
 
+        let archived = archived_images(&self.deps.config.data_dir);
         let (mut freed, mut outcome, mut needed) = (0, Ok(()), None);
         for (candidate, reason) in candidates {
             let image = images.iter().find(|image| image.id == candidate.id);
@@ -110,7 +112,7 @@ impl Collector {
             }
             if needed.as_ref().is_some_and(|ids| ids.contains(&image.id)) {
                 usage.used(&image.id, now);
-            } else if !policy::is_irreplaceable(image) {
+            } else if !policy::is_spared(image, &archived, filesystem.is_none()) {
                 match self.remove_image(image, reason).await {
                     Ok(()) => freed += image.size,
                     Err(error) => outcome = Err(error),

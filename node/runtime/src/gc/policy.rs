@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use k8s_cri::v1::Image;
 
+use crate::containerd::PAUSE_IMAGE;
+
 /// What is known of an image's use. Ordered by which goes first: one that was never used, then the least recently used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Record {
@@ -62,8 +64,17 @@ impl Usage {
     }
 }
 
+/// Whether the image must stay. `archived` has the names of the images in the folder of archives, which would be imported again.
+/// Other imported images cannot be pulled again, so they go only under disk pressure, when pods would be evicted otherwise.
+pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: bool) -> bool {
+    let mut names = image.repo_tags.iter().chain(&image.repo_digests);
+    image.pinned
+        || names.any(|name| name == PAUSE_IMAGE || archived.contains(name))
+        || !has_disk_pressure && is_irreplaceable(image)
+}
+
 /// Whether the image is pinned, or has a name that no pull gave it: only a pull adds a digest in the repository of a tag.
-pub(super) fn is_irreplaceable(image: &Image) -> bool {
+fn is_irreplaceable(image: &Image) -> bool {
     let digests = image.repo_digests.iter();
     let pulled: Vec<&str> = digests.filter_map(|name| name.split('@').next()).collect();
     let is_pulled = |tag: &String| {
@@ -119,6 +130,33 @@ mod tests {
     }
 
     #[test]
+    fn under_disk_pressure_only_pinned_images_and_those_of_archives_stay() {
+        // Whether it stays without pressure, and with it.
+        for (tag, digests, pinned, expected) in [
+            (
+                "r/archived:1",
+                &["r/archived@sha256:0"][..],
+                false,
+                [true, true],
+            ),
+            ("r/by-hand:1", &[], false, [true, false]),
+            ("r/by-hand:1", &[], true, [true, true]),
+            ("r/pulled:1", &["r/pulled@sha256:0"], false, [false, false]),
+            (PAUSE_IMAGE, &[], false, [true, true]),
+        ] {
+            let image = Image {
+                repo_tags: vec![tag.into()],
+                repo_digests: digests.iter().map(ToString::to_string).collect(),
+                pinned,
+                ..Image::default()
+            };
+            let stays =
+                [false, true].map(|pressure| is_spared(&image, &["r/archived:1".into()], pressure));
+            assert_eq!(stays, expected, "{tag}");
+        }
+    }
+
+    #[test]
     fn what_no_pull_brought_is_spared() {
         for (tags, digests, pinned, expected) in [
             ("r:5000/a:1 r:5000/a:2", "r:5000/a@sha256:0", false, false),
@@ -126,7 +164,7 @@ mod tests {
             // Its archive has been replaced by a newer one.
             ("", "", false, false),
             ("r/a:1", "r/a@sha256:0", true, true),
-            (crate::containerd::PAUSE_IMAGE, "", false, true),
+            (PAUSE_IMAGE, "", false, true),
             ("r/a:1 r/b:1", "r/a@sha256:0", false, true),
             ("", "import-2026-01-02@sha256:0", false, true),
             (

@@ -2,7 +2,7 @@
 //!
 //! It must not know when to import.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Cursor, Read};
 use std::path::Path;
@@ -48,6 +48,8 @@ pub(super) struct Importer {
     record: Record,
     /// By the archive's name.
     failures: HashMap<String, Failure>,
+    /// Whether an imported image may lack its name by digest.
+    needs_digest_names: bool,
 }
 
 pub(super) fn is_archive(name: &str) -> bool {
@@ -61,6 +63,7 @@ impl Importer {
             config: config.clone(),
             api,
             failures: HashMap::new(),
+            needs_digest_names: true,
         }
     }
 
@@ -109,6 +112,7 @@ impl Importer {
                 Ok(images) => {
                     layers.sync().await;
                     self.failures.remove(&name);
+                    self.needs_digest_names = true;
                     self.record.insert(&name, stamp, images.clone());
                     if let Err(error) = self.record.save(&self.config.record()) {
                         tracing::warn!(%error, "the archive will be imported again at the next start");
@@ -129,6 +133,31 @@ impl Importer {
                 }
             }
         }
+        if std::mem::take(&mut self.needs_digest_names)
+            && let Err(error) = self.add_digest_names().await
+        {
+            tracing::warn!(%error, "failed to name imported images by their digests");
+        }
+    }
+
+    /// The runtime finds `NAME:TAG@DIGEST` only under the name `NAME@DIGEST`, which a pull adds and an import does not.
+    async fn add_digest_names(&self) -> Result<(), ImageError> {
+        let images = self.api.images().await?;
+        let imported: HashSet<&String> =
+            self.record.images().flat_map(|(_, names)| names).collect();
+        for image in images.iter().filter(|image| imported.contains(&image.name)) {
+            let name = image
+                .target
+                .as_ref()
+                .and_then(|target| by_digest(&image.name, &target.digest));
+            if let Some(name) = name.filter(|name| images.iter().all(|other| other.name != *name)) {
+                let tagged = self
+                    .run_ctr("tag", &["--force", &image.name, &name], Stdio::null())
+                    .await;
+                tagged.map_err(|source| ImageError::Import { what: name, source })?;
+            }
+        }
+        Ok(())
     }
 
     /// Why files of the folder are not imported, a sentence for each.
@@ -180,7 +209,8 @@ impl Importer {
             let archive = BufReader::with_capacity(BUFFER_BYTES, archive);
             decompress::copy(archive, &mut BufWriter::with_capacity(BUFFER_BYTES, writer))
         });
-        let output = self.run_ctr(reader.into()).await;
+        let arguments = ["--snapshotter", &self.config.snapshotter, "-"];
+        let output = self.run_ctr("import", &arguments, reader.into()).await;
         if output.is_err() {
             // The next attempt would go on from blobs that this one, or one that was cut off, left incomplete.
             let _ = self.api.abort_ingests(IMPORT_INGESTS).await;
@@ -197,22 +227,28 @@ impl Importer {
         Ok(imported_names(&output))
     }
 
-    async fn run_ctr(&self, stdin: Stdio) -> Result<String, ContainerdError> {
+    async fn run_ctr(
+        &self,
+        command: &str,
+        rest: &[&str],
+        stdin: Stdio,
+    ) -> Result<String, ContainerdError> {
         let socket = &self.config.containerd;
-        let mut arguments = vec![
-            "images",
-            "import",
-            "--snapshotter",
-            &self.config.snapshotter,
-        ];
+        let mut arguments = vec!["images", command];
         // Without it ctr 2 prints shortened names; ctr 1.6 does not have the flag.
-        let help = ctr(socket, &["images", "import", "--help"]).await?;
+        let help = ctr(socket, &["images", command, "--help"]).await?;
         if help.contains("--local") {
             arguments.push("--local");
         }
-        arguments.push("-");
+        arguments.extend(rest);
         ctr_with_input(socket, &arguments, stdin).await
     }
+}
+
+/// None for a name that has a digest already.
+fn by_digest(name: &str, digest: &str) -> Option<String> {
+    let (repository, tag) = name.rsplit_once(':')?;
+    (!name.contains('@') && !tag.contains('/')).then(|| format!("{repository}@{digest}"))
 }
 
 fn retry_delay(last: Option<Duration>, error: &str) -> Duration {

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/images/image_manager.go`.
 
+mod limits;
 mod records;
 
 use std::collections::HashMap;
@@ -21,6 +22,7 @@ use crate::cri::{Cri, describe};
 use crate::images::keyring;
 use crate::images::keyring::Credential;
 use crate::images::node_credentials::NodeCredentials;
+pub use limits::PullLimits;
 pub use records::PullRecords;
 
 /// An image that cannot be had now, as the container's waiting state shows it.
@@ -104,6 +106,9 @@ pub struct Pull<'a> {
     pub cri: &'a Cri,
     pub recorder: &'a Recorder,
     pub records: &'a PullRecords,
+    pub limits: &'a PullLimits,
+    /// Whether a pod needs credentials of its own for an image that another pod has pulled with credentials.
+    pub verifies_credentials: bool,
     pub node_credentials: &'a NodeCredentials,
     pub pod: &'a Pod,
     pub image_request: ImageRequest<'a>,
@@ -126,8 +131,10 @@ impl Pull<'_> {
         })?;
         let policy = self.image_request.policy();
         let credentials = self.credentials(image);
-        let usable = present
-            .filter(|found| policy != "Always" && self.records.allows(image, found, &credentials));
+        let is_allowed = |found: &cri::Image| {
+            !self.verifies_credentials || self.records.allows(image, found, &credentials)
+        };
+        let usable = present.filter(|found| policy != "Always" && is_allowed(found));
         match usable {
             Some(found) => {
                 let message = format!(
@@ -202,16 +209,19 @@ impl Pull<'_> {
             "Pulling",
             format!("Pulling image \"{image}\""),
         );
+        let queued = Instant::now();
+        let _slot = self.limits.admit().await;
         let started = Instant::now();
         let pulled = self.pull_with(image, credentials).await;
         match pulled {
             Ok(found) => {
                 backoff.failures.remove(image);
-                let took = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
-                let took =
-                    component_helpers::format_duration(jiff::SignedDuration::from_millis(took));
+                let [took, with_waiting] = [started, queued].map(|since| {
+                    let millis = i64::try_from(since.elapsed().as_millis()).unwrap_or(i64::MAX);
+                    component_helpers::format_duration(jiff::SignedDuration::from_millis(millis))
+                });
                 let message = format!(
-                    "Successfully pulled image \"{image}\" in {took} ({took} including waiting). Image size: {} bytes.",
+                    "Successfully pulled image \"{image}\" in {took} ({with_waiting} including waiting). Image size: {} bytes.",
                     found.size
                 );
                 self.recorder.normal(self.pod, name, "Pulled", message);

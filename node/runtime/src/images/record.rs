@@ -76,6 +76,13 @@ impl Record {
         })
     }
 
+    /// The names of the images of each archive.
+    pub(super) fn images(&self) -> impl Iterator<Item = (&String, &[String])> {
+        self.archives
+            .iter()
+            .map(|(archive, entry)| (archive, &entry.images[..]))
+    }
+
     pub(super) fn contains(&self, archive: &str) -> bool {
         self.archives.contains_key(archive)
     }
