@@ -8,6 +8,7 @@
 
 mod api_source;
 mod orphans;
+mod predecessors;
 mod static_source;
 mod stored_source;
 

@@ -10,6 +10,12 @@ pub(crate) enum Fault {
     ForgottenKill,
     /// `$(VAR)` in an exec probe stays as it is.
     UnexpandedProbe,
+    /// After a restart of the agent all probes run at the same moment.
+    ProbesInLockstep,
+    /// A pod starts while a deleted one with its name or claim still runs.
+    IgnoredPredecessor,
+    /// A deletion starts the preStop hook of a container that is being killed again.
+    RepeatedPreStop,
 }
 
 #[cfg(test)]

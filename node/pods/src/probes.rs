@@ -8,6 +8,7 @@ mod check;
 mod count;
 mod grpc_health;
 pub(crate) mod http_get;
+mod schedule;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use tracing::Instrument;
 use crate::interfaces::Dependencies;
 use crate::observed;
 use crate::observed::{Observed, ProbeResults, State};
+use crate::planted::Fault;
 use check::Outcome;
 use count::Counter;
 
@@ -80,6 +82,8 @@ pub struct Probes {
     results: Results,
     /// Tasks of each probed container.
     running: BTreeMap<String, Running>,
+    /// The containers that run at the first sync were started by an earlier run of the agent.
+    has_synced: bool,
 }
 
 /// Dropping a guard ends its tasks.
@@ -96,6 +100,7 @@ impl Probes {
             changed: Arc::default(),
             results: Results::default(),
             running: BTreeMap::new(),
+            has_synced: false,
         }
     }
 
@@ -137,6 +142,7 @@ impl Probes {
                 self.running.insert(container.id.clone(), running);
             }
         }
+        self.has_synced = true;
     }
 
     /// The containers are being stopped: no probe shall end them, but others must know for how long they can be asked.
@@ -183,6 +189,7 @@ impl Probes {
                 id: container.id.clone(),
                 started_at: observed::timestamp(container.started_at)
                     .unwrap_or_else(|| self.deps.clock.now()),
+                is_resumed: !self.has_synced && (kind == Kind::Startup || !has_startup),
                 pod_ip: pod_ip.to_string(),
                 deps: self.deps.clone(),
                 results: self.results.clone(),
@@ -229,6 +236,8 @@ struct Task {
     container_spec: Container,
     id: String,
     started_at: Timestamp,
+    /// Whether an earlier run of the agent has run this probe already.
+    is_resumed: bool,
     pod_ip: String,
     deps: Arc<Dependencies>,
     results: Results,
@@ -255,17 +264,29 @@ impl Task {
         if self.kind == Kind::Liveness {
             delay = delay.max(period);
         }
-        tokio::time::sleep(delay.saturating_sub(self.age())).await;
-        let mut is_early = self.kind == Kind::Startup && delay.is_zero() && self.age() < period;
-        let mut ticks = tokio::time::interval(period);
+        let age = self.deps.clock.now().duration_since(self.started_at);
+        let due = match Fault::ProbesInLockstep.is_planted() {
+            true => delay.saturating_sub(self.age()),
+            false => schedule::until_due(age, delay, period),
+        };
+        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + due, period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        // A container that has just started does not wait a period to become ready.
+        let is_late = self.kind != Kind::Liveness && !self.is_resumed && self.age() > delay;
+        let mut extra = is_late.then_some(Duration::ZERO);
         let mut streak = Streak::default();
         let counter = Counter::new(&self.pod, &self.container_spec.name, self.kind.name());
         loop {
-            ticks.tick().await;
+            let is_extra = tokio::select! {
+                biased;
+                _ = ticks.tick() => false,
+                () = tokio::time::sleep(extra.unwrap_or_default()), if extra.is_some() => true,
+            };
+            extra = None;
             let begun = Instant::now();
             let outcome = Box::pin(self.check()).await;
-            if std::mem::take(&mut is_early) && outcome != Outcome::Success {
+            // It must not use up the time that the container has for its start.
+            if is_extra && self.kind == Kind::Startup && outcome != Outcome::Success {
                 continue;
             }
             let outcome = self.record(outcome);
@@ -274,7 +295,7 @@ impl Task {
                 && outcome != Some(true)
                 && self.age() < QUICK_RETRY_AGE
             {
-                ticks.reset_after(QUICK_RETRY);
+                extra = Some(QUICK_RETRY);
             }
             counter.count(outcome, begun.elapsed());
             let Some(success) = outcome else {

@@ -100,6 +100,9 @@ fn planted_faults_are_found() {
         (Fault::RefreshBlocksStarts, invariants::RESTARTS_OFFLINE),
         (Fault::ForgottenKill, invariants::SUCCESS_IS_REAL),
         (Fault::UnexpandedProbe, invariants::KILL_HAS_CAUSE),
+        (Fault::ProbesInLockstep, invariants::PROBES_KEEP_PHASE),
+        (Fault::IgnoredPredecessor, invariants::SUCCESSOR_WAITS),
+        (Fault::RepeatedPreStop, invariants::PRE_STOP_ONCE),
     ] {
         PLANTED.set(Some(fault));
         let seed = (0..2000).find(|seed| {

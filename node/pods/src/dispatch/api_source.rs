@@ -12,7 +12,7 @@ use kube::runtime::watcher::Event;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 
-use super::{Handle, Pods};
+use super::{Handle, Pods, predecessors};
 use crate::admission::Rejection;
 use crate::pod::Desired;
 
@@ -125,8 +125,14 @@ impl Pods {
             self.deps.terminations.remove(&uid);
         }
         let mut handles = self.handles.lock();
-        let start = || self.start(Desired::new(pod.clone()), rejection);
-        let handle = handles.entry(uid).or_insert_with(start);
+        if !handles.contains_key(&uid) {
+            let desired = Desired {
+                predecessors: predecessors::of(&pod, &handles),
+                ..Desired::new(pod.clone())
+            };
+            handles.insert(uid.clone(), self.start(desired, rejection));
+        }
+        let handle = &handles[&uid];
         handle.desired.send_if_modified(|desired| {
             let changes = !desired.confirmed || needs_sync(&desired.pod, &pod);
             (desired.pod, desired.confirmed) = (pod.clone(), true);

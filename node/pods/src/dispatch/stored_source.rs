@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 
-use super::{Handle, Pods};
+use super::{Handle, Pods, predecessors};
 use crate::pod::{Desired, checkpoint};
 
 impl Pods {
@@ -57,7 +57,11 @@ impl Pods {
                     pod = spec::format_pod(&pod),
                     "starting a stored pod without a master"
                 );
-                handles.insert(uid, self.start(Desired::new(pod), None));
+                let desired = Desired {
+                    predecessors: predecessors::of(&pod, &handles),
+                    ..Desired::new(pod)
+                };
+                handles.insert(uid, self.start(desired, None));
             }
         }
     }

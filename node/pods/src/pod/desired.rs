@@ -20,6 +20,15 @@ pub struct Desired {
     pub(crate) termination: Option<Termination>,
     /// It is stopped for a shutdown, with at most this grace period, and not ended.
     pub(crate) suspension: Option<Duration>,
+    /// It gets no sandbox while a container of these runs.
+    pub(crate) predecessors: Vec<Predecessor>,
+}
+
+/// A deleted pod with the name or a claim of a newer one.
+#[derive(Debug, Clone)]
+pub(crate) struct Predecessor {
+    pub(crate) name: String,
+    pub(crate) progress: watch::Receiver<Progress>,
 }
 
 impl Desired {
@@ -31,6 +40,7 @@ impl Desired {
             confirmed: true,
             termination: None,
             suspension: None,
+            predecessors: Vec::new(),
         }
     }
 
@@ -62,6 +72,8 @@ impl Desired {
 pub struct Progress {
     /// Nothing of the pod runs or will run.
     pub stopped: bool,
+    /// It is deleted and its containers have ended, though the runtime may fail to stop its sandbox.
+    pub(crate) containers_ended: bool,
     /// Its volumes and its cgroup are gone.
     pub(crate) reclaimed: bool,
     /// It has stopped for a shutdown, and its volumes are unmounted.

@@ -68,7 +68,8 @@ impl Worker {
     }
 
     pub(super) fn killer<'a>(&self, pod: &'a Pod, grace_seconds: i64) -> Killer<'a> {
-        Killer::new(self.deps.clone(), pod, self.pod_ip(pod), grace_seconds)
+        let (deps, hooks) = (self.deps.clone(), self.pre_stop_hooks.clone());
+        Killer::new(deps, pod, self.pod_ip(pod), hooks, grace_seconds)
     }
 
     /// Stops all containers of a sandbox that is replaced, as at the pod's end.

@@ -3,19 +3,23 @@
 //!
 //! Upstream: `killContainer` in `pkg/kubelet/kuberuntime/kuberuntime_container.go`, and `kuberuntime_termination_order.go`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared, join_all};
 use k8s_openapi::api::core::v1::Pod;
 use node_core::spec;
 use node_runtime::cri::describe;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::hooks::Hook;
 use crate::interfaces::Dependencies;
 use crate::observed::Container;
+use crate::planted::Fault;
 
 /// The least time between SIGTERM and SIGKILL, in seconds.
 const MINIMUM_GRACE_SECONDS: u64 = 2;
@@ -30,11 +34,23 @@ pub(super) fn failure(action: &str, target: &str, error: &str, status: &tonic::S
     format!("failed to {action:?} for {target:?} with {error}: {why:?}")
 }
 
+/// The preStop hooks that have begun, by container id. They outlast a [`Killer`], so that each runs once.
+#[derive(Clone, Default)]
+pub(super) struct PreStopHooks(Arc<Mutex<BTreeMap<String, Shared<BoxFuture<'static, ()>>>>>);
+
+impl PreStopHooks {
+    /// Cancels and forgets the hooks of the other containers.
+    pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|id, _| is_kept(id));
+    }
+}
+
 /// Kills containers of one pod.
 pub(super) struct Killer<'a> {
     deps: Arc<Dependencies>,
     pod: &'a Pod,
     pod_ip: String,
+    pre_stop_hooks: PreStopHooks,
     /// The end of the grace period; none for SIGKILL at once.
     deadline: watch::Sender<Option<Instant>>,
 }
@@ -49,12 +65,14 @@ impl Killer<'_> {
         deps: Arc<Dependencies>,
         pod: &Pod,
         pod_ip: String,
+        pre_stop_hooks: PreStopHooks,
         grace_seconds: i64,
     ) -> Killer<'_> {
         Killer {
             deps,
             pod,
             pod_ip,
+            pre_stop_hooks,
             deadline: watch::Sender::new(Some(after(grace_seconds))),
         }
     }
@@ -167,30 +185,39 @@ impl Killer<'_> {
         }
     }
 
+    /// Runs the container's hook, or goes on with the one that an interrupted kill has begun.
     async fn pre_stop(&self, id: &str, name: &str) {
-        let Some(container) = spec::container(self.pod, name) else {
-            return;
-        };
-        let hook = Hook {
-            deps: &self.deps,
-            pod: self.pod,
-            container,
-            id,
-            pod_ip: &self.pod_ip,
-        };
-        if let Some(handler) = container
-            .lifecycle
-            .as_ref()
-            .and_then(|l| l.pre_stop.as_ref())
-            && let Err(error) = hook.run(handler).await
-        {
-            tracing::info!(%error, container = name, "preStop hook failed");
-            self.deps.recorder.warning(
-                self.pod,
-                Some(name),
-                "FailedPreStopHook",
-                "PreStopHook failed",
-            );
+        if Fault::RepeatedPreStop.is_planted() {
+            self.pre_stop_hooks.retain(|other| other != id);
         }
+        let start = || {
+            let (deps, pod, pod_ip) = (self.deps.clone(), self.pod.clone(), self.pod_ip.clone());
+            let hook = run_pre_stop(deps, pod, pod_ip, id.to_owned(), name.to_owned());
+            hook.boxed().shared()
+        };
+        let hooks = &self.pre_stop_hooks.0;
+        let hook = hooks.lock().entry(id.into()).or_insert_with(start).clone();
+        hook.await;
+    }
+}
+
+async fn run_pre_stop(deps: Arc<Dependencies>, pod: Pod, pod_ip: String, id: String, name: String) {
+    let Some(container) = spec::container(&pod, &name) else {
+        return;
+    };
+    let hook = Hook {
+        deps: &deps,
+        pod: &pod,
+        container,
+        id: &id,
+        pod_ip: &pod_ip,
+    };
+    let lifecycle = container.lifecycle.as_ref();
+    if let Some(handler) = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref())
+        && let Err(error) = hook.run(handler).await
+    {
+        tracing::info!(%error, container = name, "preStop hook failed");
+        let recorder = &deps.recorder;
+        recorder.warning(&pod, Some(&name), "FailedPreStopHook", "PreStopHook failed");
     }
 }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use node_runtime::cri::describe;
 
 use super::worker::{Interrupted, Worker};
+use super::{Predecessor, Progress};
 use crate::interfaces::{Isolation, SandboxError};
 use crate::planted::Fault;
 
@@ -33,6 +34,7 @@ impl Worker {
         attempt: u32,
     ) -> Result<bool, Interrupted> {
         let deps = self.deps.clone();
+        self.await_predecessors(pod).await?;
         if !self.prepare_devices(pod).await? {
             return Ok(false);
         }
@@ -47,7 +49,9 @@ impl Worker {
         if let Err(status) = self.wait(pod, deps.runtime.ready()).await? {
             return Ok(self.no_sandbox(pod, &describe(&status)));
         }
-        deps.resources.create_cgroup(pod).await;
+        if let Err(error) = deps.resources.create_cgroup(pod).await {
+            return Ok(self.no_sandbox(pod, &format!("the pod's limits cannot be set: {error}")));
+        }
         let config = deps.launcher.prepare_sandbox(pod, attempt, &isolation);
         let created = deps.runtime.run_sandbox(config, isolation.handler);
         let created = match Fault::CancelledSandbox.is_planted() {
@@ -60,6 +64,24 @@ impl Worker {
         // A sandbox that dies at once, or gets no address, is not replaced without a delay either.
         self.sandbox_retry.postpone(deps.clock.now());
         Ok(true)
+    }
+
+    async fn await_predecessors(&mut self, pod: &Pod) -> Result<(), Interrupted> {
+        let has_ended = |progress: &Progress| progress.stopped || progress.containers_ended;
+        let predecessors = self.desired.borrow().predecessors.clone();
+        for Predecessor { name, mut progress } in predecessors {
+            if has_ended(&progress.borrow()) {
+                continue;
+            }
+            let message = format!(
+                "Waiting for the containers of the deleted pod {name} to stop: it has the same name or volume claim"
+            );
+            let recorder = &self.deps.recorder;
+            recorder.normal(pod, None, "WaitingForDeletedPod", message);
+            let ended = async move { drop(progress.wait_for(has_ended).await) };
+            self.wait(pod, ended).await?;
+        }
+        Ok(())
     }
 
     fn no_sandbox(&mut self, pod: &Pod, why: &str) -> bool {

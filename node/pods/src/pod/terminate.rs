@@ -150,6 +150,7 @@ impl Worker {
         }
         self.probes.stop_liveness_and_startup();
         let mut errors = self.kill_all(pod, gone).await;
+        let are_killed = errors.is_empty();
         self.probes.stop();
         let sandboxes: Vec<String> = self
             .observed
@@ -168,6 +169,10 @@ impl Worker {
                     &error,
                 ));
             }
+        }
+        if are_killed && self.desired.borrow().ending() {
+            let progress = &self.wakers.progress;
+            progress.send_modify(|p| p.containers_ended = true);
         }
         if !errors.is_empty() {
             self.deps

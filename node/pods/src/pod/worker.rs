@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::actions::Action;
 use super::decide::decide;
+use super::kill::PreStopHooks;
 use super::observe::Observer;
 use super::retry::Retry;
 use super::status_writer::StatusWriter;
@@ -58,6 +59,7 @@ pub struct Worker {
     pub(super) wakers: Wakers,
     pub(super) observer: Observer,
     pub(super) probes: Probes,
+    pub(super) pre_stop_hooks: PreStopHooks,
     pub(super) observed: Observed,
     pub(super) status: Option<StatusWriter>,
     pub(super) last_status: Arc<PodStatus>,
@@ -100,6 +102,7 @@ impl Worker {
         Worker {
             observer: Observer::new(deps.clone(), &pod),
             probes: Probes::new(deps.clone()),
+            pre_stop_hooks: PreStopHooks::default(),
             status: Some(StatusWriter::start(
                 deps.api.clone(),
                 &pod,
@@ -288,6 +291,8 @@ impl Worker {
                 self.observed.sandboxes = sandboxes;
                 self.observed.containers = containers;
                 self.observed.probes = self.probes.results();
+                let runs = |id: &str| self.observed.running().any(|c| c.id == id);
+                self.pre_stop_hooks.retain(runs);
                 true
             }
             Err(error) => {

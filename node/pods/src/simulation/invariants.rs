@@ -15,6 +15,13 @@ pub(super) const RESTARTS_OFFLINE: &str = "containers restart without masters an
 pub(super) const CONVERGES: &str = "pods and their statuses converge";
 pub(super) const SUCCESS_IS_REAL: &str = "a pod succeeds only if its containers have completed";
 pub(super) const KILL_HAS_CAUSE: &str = "no healthy container is killed";
+pub(super) const PROBES_KEEP_PHASE: &str = "probes keep their phase through a restart";
+pub(super) const SUCCESSOR_WAITS: &str = "no pod runs beside a deleted one of its name or claim";
+pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop hook once";
+
+/// The default period of probes, and how late one may be sent, in milliseconds.
+const PROBE_PERIOD_MILLIS: i64 = 10_000;
+const PROBE_TOLERANCE_MILLIS: i64 = 10;
 
 /// The calls, readings of the clock included, that may follow an event, and that each further second may add.
 const CALL_BURST: u64 = 2000;
@@ -104,6 +111,13 @@ impl State {
                 !spec::has_ended(&subject.pod),
                 "nothing starts in a pod that has ended",
             ),
+            (
+                subject
+                    .replaces
+                    .iter()
+                    .all(|old| self.running(|p| p.uid == *old).is_empty()),
+                SUCCESSOR_WAITS,
+            ),
             (is_initialized, "init containers come first"),
             (
                 holds("volumes") && holds("cgroup"),
@@ -111,6 +125,27 @@ impl State {
             ),
         ];
         self.require_all(id, rules);
+    }
+
+    /// Only the first probe of each run of the agent counts: later ones may follow a slow one, or repeat one that failed.
+    pub(super) fn check_liveness_probe(&mut self, id: &str) {
+        let (run, now) = (self.run, self.nanoseconds());
+        let process = self.process(id);
+        let is_first = process.probed_by.replace(run) != Some(run);
+        let phase = (now - process.status.started_at) / 1_000_000 % PROBE_PERIOD_MILLIS;
+        self.require(
+            !is_first || phase <= PROBE_TOLERANCE_MILLIS,
+            PROBES_KEEP_PHASE,
+            id,
+        );
+    }
+
+    pub(super) fn check_pre_stop(&mut self, id: &str) {
+        let run = self.run;
+        let process = self.process(id);
+        process.kill_began.get_or_insert_with(Instant::now);
+        let is_first = process.pre_stop_by.replace(run) != Some(run);
+        self.require(is_first, PRE_STOP_ONCE, id);
     }
 
     fn has_grace_until(&self, process: &Process, time: Instant) -> bool {
@@ -130,7 +165,7 @@ impl State {
         let is_sidecar = process.name == "sidecar";
         // Without a hook, the beginning of its grace period is not seen here.
         let is_early = is_sidecar
-            && process.had_pre_stop
+            && process.pre_stop_by.is_some()
             && !is_last
             && self.has_grace_until(process, Instant::now());
         let rules = [
@@ -156,7 +191,7 @@ impl State {
             process.name == "sidecar" && !has_hooks && process.kill_began.is_some();
         let rules = [
             (
-                !has_hooks || process.had_pre_stop || subject.grace == 0,
+                !has_hooks || process.pre_stop_by.is_some() || subject.grace == 0,
                 "every container gets its preStop hook",
             ),
             (

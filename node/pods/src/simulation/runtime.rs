@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_cri::v1::{self as cri, ContainerState, PodSandboxState};
 use node_core::labels::POD_UID;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::world::{Process, State, World};
@@ -331,14 +331,11 @@ impl Runtime for World {
         command: Vec<String>,
         _: Duration,
     ) -> Result<cri::ExecSyncResponse, Status> {
-        let command = command[0].as_str();
-        if command == "preStop" {
-            let mut state = self.state();
-            state.process(id).had_pre_stop = true;
-            state
-                .process(id)
-                .kill_began
-                .get_or_insert_with(Instant::now);
+        let (command, purpose) = (command[0].as_str(), command[1].as_str());
+        match purpose {
+            "preStop" => self.state().check_pre_stop(id),
+            "livenessProbe" => self.state().check_liveness_probe(id),
+            _ => {}
         }
         if matches!(command, "preStop" | "postStart") {
             self.state().log(format_args!("{id} runs {command}"));

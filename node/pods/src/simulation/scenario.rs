@@ -32,6 +32,8 @@ enum Event {
     Resize,
     Delete,
     ForceDelete,
+    /// A forced deletion, and a new pod with the same name or claim.
+    Replace,
     Evict,
     ToggleMasters,
     ToggleConfigMap,
@@ -42,7 +44,7 @@ enum Event {
 }
 
 /// With their weights.
-const EVENTS: [(Event, usize); 18] = [
+const EVENTS: [(Event, usize); 19] = [
     (Event::Create, 1),
     (Event::Crash, 4),
     (Event::Complete, 3),
@@ -54,6 +56,7 @@ const EVENTS: [(Event, usize); 18] = [
     (Event::Resize, 3),
     (Event::Delete, 2),
     (Event::ForceDelete, 1),
+    (Event::Replace, 2),
     (Event::Evict, 1),
     (Event::ToggleMasters, 3),
     (Event::ToggleConfigMap, 1),
@@ -186,7 +189,7 @@ impl State {
             "{} % of calls are slow, {} % fail",
             self.faults.slow, self.faults.failing
         ));
-        self.create_pod();
+        self.create_pod(None);
         self.pick(2..10)
     }
 
@@ -199,7 +202,7 @@ impl State {
     }
 
     fn container(&mut self, name: &str) -> Value {
-        let exec = |command| json!({"exec": {"command": [command]}, "failureThreshold": 1});
+        let exec = |command, purpose| json!({"exec": {"command": [command, purpose]}, "failureThreshold": 1});
         let mut container = json!({"name": name, "env": [{"name": "CHECK", "value": "probe"}]});
         for (probe, percent) in [
             ("livenessProbe", 70),
@@ -207,17 +210,16 @@ impl State {
             ("startupProbe", 20),
         ] {
             if self.chance(percent) {
-                container[probe] = exec("$(CHECK)");
+                container[probe] = exec("$(CHECK)", probe);
             }
         }
         if self.chance(50) {
-            container["lifecycle"] =
-                json!({"postStart": exec("postStart"), "preStop": exec("preStop")});
+            container["lifecycle"] = json!({"postStart": exec("postStart", "postStart"), "preStop": exec("preStop", "preStop")});
         }
         container
     }
 
-    fn create_pod(&mut self) {
+    fn create_pod(&mut self, replaces: Option<&str>) {
         let (uid, grace) = (format!("p{}", self.pods.len()), self.choose(&[1, 5, 10]));
         let policy = self.choose(&["Always", "OnFailure", "Never"]);
         let (mut init, mut containers) = (Vec::new(), vec![self.container("main")]);
@@ -244,10 +246,18 @@ impl State {
         let owners = self
             .chance(30)
             .then(|| json!([{"kind": "Job", "controller": true}]));
+        let mut name = uid.clone();
+        let mut volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": uid}}]);
+        if let Some(old) = replaces.map(|old| self.pods[old].pod.clone()) {
+            match self.chance(50) {
+                true => name = spec::name(&old).into(),
+                false => volumes = json!(spec::volumes(&old)),
+            }
+        }
         let pod = json!({
-            "metadata": {"name": uid, "uid": uid, "generation": 1, "annotations": annotations, "ownerReferences": owners},
+            "metadata": {"name": name, "uid": uid, "generation": 1, "annotations": annotations, "ownerReferences": owners},
             "spec": {"restartPolicy": policy, "terminationGracePeriodSeconds": grace, "activeDeadlineSeconds": deadline,
-                "initContainers": init, "containers": containers},
+                "initContainers": init, "containers": containers, "volumes": volumes},
         });
         self.log(&pod);
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
@@ -259,6 +269,7 @@ impl State {
                 grace,
                 may_end: ends,
                 must_end: ends,
+                replaces: replaces.map(str::to_owned),
                 ..Default::default()
             },
         );
@@ -316,7 +327,12 @@ impl State {
 
     fn apply(&mut self, event: Event, uid: &str) {
         match event {
-            Event::Create => self.create_pod(),
+            Event::Create => self.create_pod(None),
+            Event::Replace if self.pods[uid].is_gone => {}
+            Event::Replace => {
+                self.delete(uid, 0);
+                self.create_pod(Some(uid));
+            }
             Event::Delete => {
                 let grace = self.choose(&[1, i64::MAX]);
                 self.delete(uid, grace);

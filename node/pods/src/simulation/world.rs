@@ -37,7 +37,10 @@ pub(super) struct Process {
     pub is_faulty: bool,
     pub has_failed_hook: bool,
     pub had_post_start: bool,
-    pub had_pre_stop: bool,
+    /// The run of the agent that has last begun its preStop hook.
+    pub pre_stop_by: Option<u32>,
+    /// The run of the agent that has last sent its liveness probe.
+    pub probed_by: Option<u32>,
     /// When the agent first tried its preStop hook or its stop.
     pub kill_began: Option<Instant>,
     /// It has exited with 0 by itself.
@@ -58,6 +61,8 @@ pub(super) struct Subject {
     pub may_restart: bool,
     /// The run of the agent that has last mounted its volumes.
     pub mounted_by: Option<u32>,
+    /// The pod whose name or claim it has taken after a forced deletion.
+    pub replaces: Option<String>,
 }
 
 #[derive(Default)]

@@ -1,0 +1,40 @@
+//! Finds the deleted pods that a new pod must not run beside: those with its name, or with one of its claims.
+//!
+//! Once a pod's object is gone, its controller believes that it has stopped. The kubelet makes that nearly true by killing such a pod
+//! within seconds. The agent may give it its hooks and its grace period, so the successor waits (docs/adr/0135).
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::Pod;
+use node_core::spec;
+
+use super::Handle;
+use crate::planted::Fault;
+use crate::pod::Predecessor;
+
+/// Deletions are applied before the pods that came after them, so these are all.
+pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecessor> {
+    if Fault::IgnoredPredecessor.is_planted() {
+        return Vec::new();
+    }
+    let own_claims: Vec<String> = claims(pod).collect();
+    let predecessor = |handle: &Handle| {
+        let desired = handle.desired.borrow();
+        let other = &desired.pod;
+        // A pod that is known only from its checkpoint has been deleted if another one has its name.
+        let conflicts = match spec::name(other) == spec::name(pod) {
+            true => desired.gone || !desired.confirmed,
+            false => desired.gone && claims(other).any(|claim| own_claims.contains(&claim)),
+        };
+        (conflicts && spec::namespace(other) == spec::namespace(pod)).then(|| Predecessor {
+            name: spec::format_pod(other),
+            progress: handle.wakers.progress.subscribe(),
+        })
+    };
+    handles.values().filter_map(predecessor).collect()
+}
+
+fn claims(pod: &Pod) -> impl Iterator<Item = String> {
+    let volumes = spec::volumes(pod).iter();
+    volumes.filter_map(|volume| spec::claim_name(pod, volume))
+}
