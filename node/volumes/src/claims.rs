@@ -268,6 +268,7 @@ impl Claims {
             spec_name: to_mount.spec_name.clone(),
             handle: to_mount.source.handle.clone(),
             driver: to_mount.source.driver.clone(),
+            node_name: self.node_name(),
             volume: to_mount.volume.clone(),
             claim: to_mount
                 .claim

@@ -58,11 +58,11 @@ impl Records {
             } else {
                 mounted.contains(&target)
             };
-            // A device that version 0.3.0 has published lacks its link.
-            if volume_data.block
+            // A device of version 0.3.0 lacks its link, and a CSI mount of 0.4.0 the kubelet's file.
+            if (volume_data.block || volume_data.is_csi_mount())
                 && let Err(error) = paths.write_published(&uid, &volume_data)
             {
-                tracing::warn!(%error, uid, "failed to link a block volume in its pod's directory");
+                tracing::warn!(%error, uid, "failed to update the files of a pod's volume");
             }
             let record = Record {
                 volume_data,

@@ -1,5 +1,8 @@
-//! What is written down of a volume that a driver was asked for, in the kubelet's form (`vol_data.json`): after a restart it says what is
-//! mounted where, and which driver has to unpublish it. And the paths of all this, which drivers know from the kubelet.
+//! What is written down of a volume that a driver was asked for: after a restart it says what is mounted where, and which driver has to
+//! unpublish it. And the paths of all this, which drivers know from the kubelet.
+//!
+//! Drivers decode the `vol_data.json` beside a mount point into a map of strings, so that file is the kubelet's. The agent's own record
+//! is a second one below the pod's `plugins`, where version 0.4.0 finds it too. Earlier versions wrote their record in the first place.
 //!
 //! Upstream: `pkg/volume/csi/csi_util.go`.
 
@@ -8,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use node_core::removal;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::kubelet_dir::KubeletDir;
@@ -19,7 +23,7 @@ const POD_PLUGIN: &str = "kubernetes.io~csi";
 const DEVICE_LINKS: &str = "volumeDevices/xebec.io~block";
 const FILE: &str = "vol_data.json";
 
-/// A volume that a pod has from a driver, or that a driver has staged. Names that the kubelet does not know come last.
+/// A volume that a pod has from a driver, or that a driver has staged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct VolumeData {
@@ -33,7 +37,8 @@ pub(super) struct VolumeData {
     /// The VolumeAttachment; empty if nobody has to attach the volume.
     #[serde(rename = "attachmentID")]
     pub(super) attachment: String,
-    /// The pod's own name for the volume.
+    pub(super) node_name: String,
+    /// The pod's own name for the volume. The kubelet's file has neither this field nor the following ones.
     pub(super) volume: String,
     /// The claim, in the pod's namespace.
     pub(super) claim: String,
@@ -55,6 +60,33 @@ impl VolumeData {
     /// The volume's name in the status of nodes, which is unique in the cluster.
     pub(super) fn unique_name(&self) -> String {
         format!("{PLUGIN}/{}^{}", self.driver, self.handle)
+    }
+
+    /// Whether a CSI driver mounts it, and so may read the file beside the mount point.
+    pub(super) fn is_csi_mount(&self) -> bool {
+        !self.block && !self.in_tree
+    }
+
+    /// What the kubelet writes beside the mount point in a pod.
+    fn as_published(&self) -> Value {
+        json!({
+            "specVolID": self.spec_name,
+            "volumeHandle": self.handle,
+            "driverName": self.driver,
+            "nodeName": self.node_name,
+            "attachmentID": self.attachment,
+            "volumeLifecycleMode": if self.claim.is_empty() { "Ephemeral" } else { "Persistent" },
+        })
+    }
+
+    /// All that is needed to unstage a file system.
+    fn as_staged(&self) -> Value {
+        json!({
+            "specVolID": self.spec_name,
+            "volumeHandle": self.handle,
+            "driverName": self.driver,
+            "attachmentID": self.attachment,
+        })
     }
 
     /// The driver's name as a directory. The names of in-tree plugins have a slash.
@@ -118,6 +150,12 @@ impl VolumePaths {
         pod.join(POD_PLUGIN).join(&volume_data.spec_name)
     }
 
+    /// The directory of the agent's own record of a CSI mount.
+    fn of_record(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
+        let plugin = self.pods.join(pod_uid).join("plugins").join(POD_PLUGIN);
+        plugin.join(&volume_data.spec_name)
+    }
+
     /// The directory of the volume data of what is staged.
     fn of_volume(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
@@ -136,7 +174,12 @@ impl VolumePaths {
         pod_uid: &str,
         volume_data: &VolumeData,
     ) -> io::Result<()> {
-        write(&self.of_pod(pod_uid, volume_data), volume_data)?;
+        let directory = self.of_pod(pod_uid, volume_data);
+        if volume_data.is_csi_mount() {
+            write(&self.of_record(pod_uid, volume_data), volume_data)?;
+            return write(&directory, &volume_data.as_published());
+        }
+        write(&directory, volume_data)?;
         if volume_data.block {
             self.link_device(pod_uid, volume_data)?;
         }
@@ -165,7 +208,11 @@ impl VolumePaths {
     }
 
     pub(super) fn write_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
-        write(&self.of_volume(volume_data), volume_data)
+        let directory = self.of_volume(volume_data);
+        match volume_data.block {
+            true => write(&directory, volume_data),
+            false => write(&directory, &volume_data.as_staged()),
+        }
     }
 
     /// Removes what is left of a volume that the pod has no more. Only what is empty goes.
@@ -176,10 +223,14 @@ impl VolumePaths {
     ) -> io::Result<()> {
         remove_empty(&self.target(pod_uid, volume_data))?;
         missing_is_fine(std::fs::remove_file(self.device_link(pod_uid, volume_data)))?;
-        let directory = self.of_pod(pod_uid, volume_data);
-        missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
-        // Files that somebody has put beside the mount point go with the pod's directory.
-        let _ = std::fs::remove_dir(directory);
+        for directory in [
+            self.of_pod(pod_uid, volume_data),
+            self.of_record(pod_uid, volume_data),
+        ] {
+            missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
+            // Files that somebody has put beside the mount point go with the pod's directory.
+            let _ = std::fs::remove_dir(directory);
+        }
         Ok(())
     }
 
@@ -197,7 +248,7 @@ impl VolumePaths {
         Ok(())
     }
 
-    /// The volume data of all pods, with the pods' uids.
+    /// The volume data of all pods, with the pods' uids. Of two records of one volume the later one is newer.
     pub(super) fn published(&self) -> Vec<(String, VolumeData)> {
         let mut found = Vec::new();
         for pod in entries(&self.pods) {
@@ -205,6 +256,7 @@ impl VolumePaths {
             for kind in ["plugins", "volumes", "volumeDevices"] {
                 let volumes = entries(&pod.join(kind).join(POD_PLUGIN));
                 let notes = volumes.iter().filter_map(|volume| read(volume));
+                let notes = notes.filter(|volume_data| !volume_data.volume.is_empty());
                 found.extend(notes.map(|volume_data| (uid.to_string(), volume_data)));
             }
         }
@@ -236,7 +288,7 @@ fn read(directory: &Path) -> Option<VolumeData> {
 }
 
 /// A reader finds the old file or the new one.
-fn write(directory: &Path, volume_data: &VolumeData) -> io::Result<()> {
+fn write(directory: &Path, volume_data: &impl Serialize) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let fresh = directory.join(".vol_data.json");
     std::fs::write(&fresh, serde_json::to_vec(volume_data)?)?;
@@ -278,6 +330,7 @@ mod tests {
                 spec_name: "pvc-1".into(),
                 handle: "disk/1".into(),
                 driver: driver.into(),
+                volume: "data".into(),
                 block,
                 ..VolumeData::default()
             };
@@ -285,7 +338,12 @@ mod tests {
             paths.write_staged(&volume_data).expect("written");
             std::fs::create_dir_all(paths.staging(&volume_data)).expect("made");
             assert_eq!(paths.published(), [("uid".into(), volume_data.clone())]);
-            assert_eq!(paths.staged(), std::slice::from_ref(&volume_data));
+            let staged: Vec<_> = paths
+                .staged()
+                .iter()
+                .map(|one| paths.staging(one))
+                .collect();
+            assert_eq!(staged, [paths.staging(&volume_data)]);
             let target = paths.target("uid", &volume_data);
             std::fs::create_dir_all(target.join("data")).expect("made");
             let kept = paths.forget_published("uid", &volume_data);
@@ -301,6 +359,34 @@ mod tests {
         }
         let left = walk(&directory.path().join("plugins"));
         assert!(left.iter().all(|path| path.is_dir()), "{left:?}");
+    }
+
+    #[test]
+    fn drivers_find_the_kubelets_map_of_strings_also_after_an_upgrade() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
+        let of_0_4 = json!({
+            "specVolID": "pvc-1", "volumeHandle": "disk/1", "driverName": "disks.example", "attachmentID": "csi-1", "volume": "data",
+            "claim": "db", "block": false, "readOnly": true, "group": null, "staged": true, "published": false, "inTree": false,
+        });
+        let beside = paths.pods.join("uid/volumes/kubernetes.io~csi/pvc-1");
+        write(&beside, &of_0_4).expect("written");
+        let before = paths.published();
+        crate::claims::Records::load(paths.clone());
+        assert_eq!(paths.published(), before);
+        assert!(before[0].1.read_only);
+        paths.write_staged(&before[0].1).expect("written");
+        let strings = |directory: &Path| -> std::collections::BTreeMap<String, String> {
+            serde_json::from_slice(&std::fs::read(directory.join(FILE)).expect("a file"))
+                .expect("strings")
+        };
+        let keys = "attachmentID driverName nodeName specVolID volumeHandle volumeLifecycleMode";
+        assert_eq!(Vec::from_iter(strings(&beside).into_keys()).join(" "), keys);
+        assert_eq!(strings(&beside)["volumeLifecycleMode"], "Persistent");
+        assert_eq!(
+            strings(&paths.of_volume(&before[0].1))["volumeHandle"],
+            "disk/1"
+        );
     }
 
     fn walk(path: &Path) -> Vec<PathBuf> {
