@@ -11,6 +11,7 @@ mod feed;
 mod forward;
 mod metrics;
 mod names;
+mod node_names;
 mod outcome;
 mod probe;
 mod process;
@@ -22,6 +23,7 @@ mod server;
 mod slots;
 mod socket;
 mod supervisor;
+mod wire;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

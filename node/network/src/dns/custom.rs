@@ -5,6 +5,7 @@
 mod file;
 mod forward;
 mod hosts;
+mod kubernetes;
 mod rewrite;
 mod syntax;
 mod template;
@@ -19,6 +20,7 @@ use ipnet::IpNet;
 use self::file::ZoneFile;
 use self::forward::Forward;
 use self::hosts::Hosts;
+use self::kubernetes::Kubernetes;
 use self::rewrite::Rewrite;
 use self::syntax::{Directive, SyntaxError};
 use self::template::Template;
@@ -181,7 +183,7 @@ pub(super) struct Block {
     rewrites: Vec<Rewrite>,
     templates: Vec<Template>,
     hosts: Vec<Hosts>,
-    kubernetes: bool,
+    kubernetes: Vec<Kubernetes>,
     files: Vec<ZoneFile>,
     forwards: Vec<Forward>,
 }
@@ -202,10 +204,9 @@ impl Block {
             "hosts" => self.hosts.push(Hosts::read(directive, context)?),
             "file" => self.files.extend(ZoneFile::read(directive, context)?),
             "forward" => self.forwards.push(Forward::read(directive, context)?),
+            "kubernetes" => self.kubernetes.push(Kubernetes::read(directive, context)?),
             // What these ask for is always done.
-            "kubernetes" | "cache" | "errors" | "loop" | "reload" | "loadbalance"
-            | "prometheus" => {
-                self.kubernetes |= directive.name == "kubernetes";
+            "cache" | "errors" | "loop" | "reload" | "loadbalance" | "prometheus" => {
                 let seconds = directive.arguments.first().and_then(|s| s.parse().ok());
                 let is_short = |seconds: u64| seconds < super::cache::MAX_TTL.as_secs();
                 if directive.name == "cache" && seconds.is_some_and(is_short) {
@@ -231,7 +232,13 @@ impl Block {
         name
     }
 
-    fn answer(&self, name: &Name, kind: RecordType, cluster: ClusterLookup<'_>) -> Option<Outcome> {
+    fn answer(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        domain: &Name,
+        cluster: ClusterLookup<'_>,
+    ) -> Option<Outcome> {
         let from_file = || {
             let files = self.files.iter().filter(|file| file.origin.zone_of(name));
             let closest = files.max_by_key(|file| file.origin.iter().len())?;
@@ -240,7 +247,11 @@ impl Block {
         let from_template = self.templates.iter().find_map(|t| t.answer(name, kind));
         from_template
             .or_else(|| self.hosts.iter().find_map(|hosts| hosts.answer(name, kind)))
-            .or_else(|| self.kubernetes.then(|| cluster(name))?)
+            .or_else(|| {
+                self.kubernetes
+                    .iter()
+                    .find_map(|one| one.answer(name, domain, cluster))
+            })
             .or_else(from_file)
     }
 
@@ -264,7 +275,7 @@ pub(super) struct Custom {
 impl Default for Custom {
     fn default() -> Custom {
         let main = Block {
-            kubernetes: true,
+            kubernetes: vec![Kubernetes::default()],
             ..Block::default()
         };
         Custom {
@@ -367,7 +378,7 @@ impl Custom {
         let mut name = name.clone();
         if let Some((_, block)) = self.block_of(&name, domain) {
             name = block.rewrite(&name);
-            if let Some(outcome) = block.answer(&name, kind, cluster) {
+            if let Some(outcome) = block.answer(&name, kind, domain, cluster) {
                 return (name, outcome);
             }
             match block.forward(&name).map(Forward::outcome) {
@@ -378,7 +389,7 @@ impl Custom {
             }
         }
         let name = self.main.rewrite(&name);
-        let outcome = self.main.answer(&name, kind, cluster);
+        let outcome = self.main.answer(&name, kind, domain, cluster);
         let outcome = outcome.or_else(|| self.main.forward(&name)?.outcome());
         (name, outcome.unwrap_or(Outcome::Forward(None)))
     }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::custom::Files;
+use super::node_names::NodeAddresses;
 use crate::services::{Change, Snapshot};
 
 /// The line by which the process says that it reads from the sockets.
@@ -36,6 +37,7 @@ pub(super) enum Update {
     Change(Change),
     /// The data of `coredns-custom`.
     Custom(Files),
+    Nodes(NodeAddresses),
     /// All was sent: serve. Until Services are `known`, the cluster's names get a server failure.
     Serve {
         known: bool,

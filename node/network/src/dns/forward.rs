@@ -12,6 +12,7 @@ use super::metrics::{Metric, SERVER, code_label};
 use super::resolv_conf::ResolvConf;
 use super::resolver::Resolver;
 use super::response::Transport;
+use super::wire::is_truncated;
 
 /// How often each resolver is asked.
 const ATTEMPTS: usize = 2;
@@ -82,6 +83,28 @@ impl Forwarder {
             .collect()
     }
 
+    fn transport(&self, of_client: Transport) -> Transport {
+        if self.options.force_tcp {
+            Transport::Tcp
+        } else {
+            of_client
+        }
+    }
+
+    /// The response has the query's id.
+    pub(super) fn cached(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let known = self
+            .answers
+            .find(query, self.transport(transport), Instant::now())?;
+        let kind = if code_label(&known) == "NOERROR" {
+            "success"
+        } else {
+            "denial"
+        };
+        Metric::CacheHits.count(&[SERVER, kind, "."]);
+        Some(known)
+    }
+
     /// Asks one resolver after the other; `None` when none answers. The response has the query's id.
     pub(super) async fn ask(
         &self,
@@ -89,24 +112,19 @@ impl Forwarder {
         transport: Transport,
         host: &ResolvConf,
     ) -> Option<Vec<u8>> {
-        let transport = if self.options.force_tcp {
-            Transport::Tcp
-        } else {
-            transport
-        };
-        let begun = Instant::now();
-        if let Some(known) = self.answers.find(query, transport, begun) {
-            let kind = if code_label(&known) == "NOERROR" {
-                "success"
-            } else {
-                "denial"
-            };
-            Metric::CacheHits.count(&[SERVER, kind, "."]);
+        if let Some(known) = self.cached(query, transport) {
             return Some(known);
         }
         Metric::CacheMisses.count(&[SERVER, "."]);
+        let (begun, transport) = (Instant::now(), self.transport(transport));
         for resolver in self.attempts(host) {
-            if let Some(response) = resolver.ask(query, transport).await {
+            let mut response = resolver.ask(query, transport).await;
+            // The client may have turned to TCP because of our limit for UDP, which a resolver without TCP need not have.
+            if response.is_none() && transport == Transport::Tcp && !self.options.force_tcp {
+                let over_udp = resolver.ask(query, Transport::Udp).await;
+                response = over_udp.filter(|response| !is_truncated(response));
+            }
+            if let Some(response) = response {
                 self.answers
                     .insert(query, transport, &response, Instant::now());
                 return Some(response);

@@ -57,7 +57,7 @@ fn addresses(
     let matches = |address: &IpAddr| match kind {
         RecordType::A => address.is_ipv4(),
         RecordType::AAAA => address.is_ipv6(),
-        RecordType::ANY | RecordType::SRV => true,
+        RecordType::ANY => true,
         _ => false,
     };
     let unique: BTreeSet<IpAddr> = addresses.filter(matches).take(MAX_RECORDS).collect();
@@ -259,26 +259,7 @@ impl Zone<'_> {
                     .map(|port| (base.clone(), port.port, service.cluster_ips.clone())),
             );
         }
-
-        // With two address families a pod is in two slices, and with two ports twice in each.
-        let (mut ports, mut hosts) = (BTreeSet::new(), BTreeMap::<Name, Vec<IpAddr>>::new());
-        for (target, port, ips) in targets {
-            hosts.entry(target.clone()).or_default().extend(ips);
-            ports.insert((target, port));
-        }
-        let weight = (100 / u16::try_from(ports.len().max(1)).unwrap_or(100)).max(1);
-        let answers = ports.into_iter().map(|(target, port)| {
-            let data = RData::SRV(SRV::new(0, weight, port, target));
-            Record::from_rdata(name.clone(), TTL_SECONDS, data)
-        });
-        let additionals = hosts
-            .into_iter()
-            .flat_map(|(target, ips)| addresses(&target, RecordType::SRV, ips.into_iter()));
-        let (answers, additionals) = (answers.collect(), additionals.collect());
-        Lookup::Records {
-            answers,
-            additionals,
-        }
+        srv_records(name, targets)
     }
 
     fn endpoint(
@@ -304,7 +285,21 @@ impl Zone<'_> {
         if found.is_empty() {
             return Lookup::NoName;
         }
-        records(addresses(name, kind, found.into_iter()))
+        if kind != RecordType::SRV {
+            return records(addresses(name, kind, found.into_iter()));
+        }
+        let key = service.key();
+        let slices = self.state.slices(&key);
+        let own = slices.filter(|slice| slice.endpoints.iter().any(|endpoint| named(&endpoint)));
+        let ports: BTreeSet<u16> = own
+            .flat_map(|slice| &slice.ports)
+            .map(|port| port.port)
+            .collect();
+        let targets = ports
+            .into_iter()
+            .take(MAX_RECORDS)
+            .map(|port| (name.clone(), port, found.clone()));
+        srv_records(name, targets.collect())
     }
 
     fn reverse(&self, name: &Name, address: IpAddr, kind: RecordType) -> Lookup {
@@ -312,11 +307,7 @@ impl Zone<'_> {
         if let Some(service) = self.state.service_of_cluster_ip(address) {
             targets.extend(self.service_name(service));
         } else {
-            for service in self
-                .state
-                .services_of_endpoint(address)
-                .filter(|service| service.headless)
-            {
+            for service in self.state.services_of_endpoint(address) {
                 let Some(base) = self.service_name(service) else {
                     continue;
                 };
@@ -344,6 +335,29 @@ impl Zone<'_> {
             .rev()
             .try_fold(self.name.clone(), |name, label| name.prepend_label(*label))
             .ok()
+    }
+}
+
+/// Each target has a name, a port and addresses.
+fn srv_records(name: &Name, targets: Vec<(Name, u16, Vec<IpAddr>)>) -> Lookup {
+    // With two address families a pod is in two slices, and with two ports twice in each.
+    let (mut ports, mut hosts) = (BTreeSet::new(), BTreeMap::<Name, Vec<IpAddr>>::new());
+    for (target, port, ips) in targets {
+        hosts.entry(target.clone()).or_default().extend(ips);
+        ports.insert((target, port));
+    }
+    let weight = (100 / u16::try_from(ports.len().max(1)).unwrap_or(100)).max(1);
+    let answers = ports.into_iter().map(|(target, port)| {
+        let data = RData::SRV(SRV::new(0, weight, port, target));
+        Record::from_rdata(name.clone(), TTL_SECONDS, data)
+    });
+    let additionals = hosts
+        .into_iter()
+        .flat_map(|(target, ips)| addresses(&target, RecordType::ANY, ips.into_iter()));
+    let (answers, additionals) = (answers.collect(), additionals.collect());
+    Lookup::Records {
+        answers,
+        additionals,
     }
 }
 

@@ -1,12 +1,14 @@
 //! The host's resolvers: the file that names them, read again when it changes.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nix::net::if_::if_nametoindex;
 use parking_lot::Mutex;
 
+use super::PORT;
 use super::resolver::Resolver;
 
 /// The most resolvers that are read from the file.
@@ -20,7 +22,8 @@ const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 pub fn host_resolv_conf() -> PathBuf {
     let usual = PathBuf::from("/etc/resolv.conf");
     let text = std::fs::read_to_string(&usual).unwrap_or_default();
-    let only_stub = !text.is_empty() && nameservers(&text).all(|address| address == SYSTEMD_STUB);
+    let only_stub =
+        !text.is_empty() && nameservers(&text).all(|address| address.ip() == SYSTEMD_STUB);
     let systemd = Path::new(SYSTEMD_RESOLV_CONF);
     if only_stub && systemd.exists() {
         systemd.to_owned()
@@ -29,14 +32,22 @@ pub fn host_resolv_conf() -> PathBuf {
     }
 }
 
-pub(super) fn nameservers(text: &str) -> impl Iterator<Item = IpAddr> {
+pub(super) fn nameservers(text: &str) -> impl Iterator<Item = SocketAddr> {
     text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
-        (words.next() == Some("nameserver"))
-            .then(|| words.next())??
-            .parse()
-            .ok()
+        nameserver((words.next() == Some("nameserver")).then(|| words.next())??)
     })
+}
+
+/// A router's link-local address comes with its interface: `fe80::1%eth0`.
+fn nameserver(word: &str) -> Option<SocketAddr> {
+    let Some((address, interface)) = word.split_once('%') else {
+        return Some(SocketAddr::new(word.parse().ok()?, PORT));
+    };
+    let scope = if_nametoindex(interface)
+        .or_else(|_| interface.parse())
+        .ok()?;
+    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
 }
 
 #[derive(Debug)]
@@ -52,8 +63,17 @@ impl ResolvConf {
         let cached = Mutex::default();
         let file = ResolvConf { path, own, cached };
         // While the process is root: perhaps nobody else may read the file.
-        file.resolvers();
+        if file.resolvers().is_empty() {
+            file.warn_of_no_resolver();
+        }
         file
+    }
+
+    fn warn_of_no_resolver(&self) {
+        tracing::warn!(
+            path = %self.path.display(),
+            "the resolv.conf names no usable nameserver, so names outside the cluster get SERVFAIL; add one, or set --resolv-conf"
+        );
     }
 
     /// The resolvers to ask, in order.
@@ -61,16 +81,20 @@ impl ResolvConf {
         let modified = std::fs::metadata(&self.path).and_then(|metadata| metadata.modified());
         let modified = modified.ok();
         let mut cached = self.cached.lock();
-        if modified.is_none() || cached.0 != modified {
+        // An interface that the file names may come later.
+        if modified.is_none() || cached.0 != modified || cached.1.is_empty() {
             let text = match std::fs::read_to_string(&self.path) {
                 Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
                     return cached.1.clone();
                 }
                 text => text.unwrap_or_default(),
             };
-            let addresses = nameservers(&text).filter(|address| !self.own.contains(address));
-            let resolvers = addresses.map(|address| Resolver::new(SocketAddr::new(address, 53)));
-            *cached = (modified, resolvers.take(MAX_RESOLVERS).collect());
+            let addresses = nameservers(&text).filter(|address| !self.own.contains(&address.ip()));
+            let resolvers: Vec<_> = addresses.map(Resolver::new).take(MAX_RESOLVERS).collect();
+            if resolvers.is_empty() && !cached.1.is_empty() {
+                self.warn_of_no_resolver();
+            }
+            *cached = (modified, resolvers);
         }
         cached.1.clone()
     }
@@ -79,6 +103,15 @@ impl ResolvConf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_local_resolver_has_its_interface() {
+        let text = "nameserver fe80::53%lo\nnameserver fe80::53%7\nnameserver fe80::53%absent0";
+        let found: Vec<_> = nameservers(text)
+            .map(|address| address.to_string())
+            .collect();
+        assert_eq!(found, ["[fe80::53%1]:53", "[fe80::53%7]:53"]);
+    }
 
     #[test]
     fn resolvers_are_read_but_never_ourselves() {

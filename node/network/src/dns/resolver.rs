@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::metrics::{Metric, code_label};
 use super::response::Transport;
+use super::wire::is_response_to;
 
 /// How long a query may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,11 +112,6 @@ async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
         drop(resolver);
         sleep(CHECK_INTERVAL).await;
     }
-}
-
-/// Whether a response belongs to a query: the same id and the mark of a response.
-fn is_response_to(response: &[u8], query: &[u8]) -> bool {
-    response.len() >= 12 && response[..2] == query[..2] && response[2] & 0x80 != 0
 }
 
 async fn ask_udp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>> {

@@ -12,8 +12,10 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::custom::Custom;
 use super::forward::Forwarder;
 use super::names::{NameKind, classify};
+use super::node_names::NodeNames;
 use super::outcome::{Answer, Outcome};
 use super::records::{Lookup, TTL_SECONDS, Zone};
+use super::wire::has_several_answers;
 use crate::services::ServiceState;
 
 /// The largest UDP response in bytes: what crosses every network unfragmented (DNS Flag Day 2020).
@@ -78,12 +80,18 @@ pub(super) struct Cluster<'a> {
     /// `None` until Services are known.
     pub(super) state: Option<&'a ServiceState>,
     pub(super) custom: &'a Custom,
+    pub(super) nodes: &'a NodeNames,
 }
 
 impl Cluster<'_> {
-    /// What Services say of a name; nothing if it is not theirs.
+    /// What Services and nodes say of a name; nothing if it is not theirs.
     fn find(&self, name: &Name, kind: RecordType) -> Option<Outcome> {
         let shape = classify(name, self.zone);
+        if matches!(shape, NameKind::Outside | NameKind::Reverse(_))
+            && let Some(outcome) = self.nodes.find(name, kind)
+        {
+            return Some(outcome);
+        }
         if shape == NameKind::Outside {
             return None;
         }
@@ -169,18 +177,7 @@ fn resolve(
         let (asked, outcome) =
             custom.find(&name, kind, cluster.zone, &|name| cluster.find(name, kind));
         match outcome {
-            Outcome::Answer(mut answer) => {
-                // Clients take the first: each request gets another one.
-                let first = usize::from(request.metadata.id).checked_rem(answer.answers.len());
-                if answer
-                    .answers
-                    .iter()
-                    .all(|record| record.record_type() == kind)
-                {
-                    answer.answers.rotate_left(first.unwrap_or(0));
-                }
-                return reply(complete(message, answer, &asked, &name));
-            }
+            Outcome::Answer(answer) => return reply(complete(message, answer, &asked, &name)),
             Outcome::Alias { target, ttl } => {
                 let alias = RData::CNAME(CNAME(target.clone()));
                 message.add_answer(Record::from_rdata(name, ttl, alias));
@@ -213,10 +210,20 @@ fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name)
     if answer.code != ResponseCode::NXDomain || message.answers.is_empty() {
         message.metadata.response_code = answer.code;
     }
+    rotate(&mut answer.answers, message.metadata.id);
     message.add_answers(answer.answers);
     message.add_authorities(answer.authorities);
     message.add_additionals(answer.additionals);
     message
+}
+
+/// Clients take the first of several records, so each query gets another one, as with CoreDNS's `loadbalance`. Aliases stay in front.
+fn rotate(answers: &mut [Record], id: u16) {
+    let is_same_set =
+        |a: &Record, b: &Record| a.record_type() == b.record_type() && a.name == b.name;
+    for set in answers.chunk_by_mut(is_same_set) {
+        set.rotate_left(usize::from(id) % set.len());
+    }
 }
 
 fn reply(message: Message) -> Decision {
@@ -229,8 +236,10 @@ fn response(request: &Message) -> Message {
     message.metadata.recursion_desired = request.metadata.recursion_desired;
     message.metadata.recursion_available = true;
     message.add_queries(request.queries.iter().cloned());
-    if request.edns.is_some() {
+    if let Some(theirs) = &request.edns {
         let mut edns = Edns::new();
+        // RFC 3225, 3.
+        edns.set_dnssec_ok(theirs.flags().dnssec_ok);
         edns.set_max_payload(MAX_UDP_BYTES);
         message.set_edns(edns);
     }
@@ -253,12 +262,22 @@ fn limit(request: &Message, transport: Transport) -> u16 {
     }
 }
 
-/// A resolver's response, cut if it is more than the client takes.
+/// A resolver's response, with its addresses rotated, and cut if it is more than the client takes.
 pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) -> Option<Vec<u8>> {
-    match response.len() <= usize::from(limit(request, transport)) {
-        true => Some(response),
-        false => encode(&Message::from_vec(&response).ok()?, request, transport),
+    let fits = response.len() <= usize::from(limit(request, transport));
+    let kind = request.queries.first().map(|query| query.query_type());
+    let is_balanced = matches!(
+        kind,
+        Some(RecordType::A | RecordType::AAAA | RecordType::MX)
+    );
+    if fits && !(is_balanced && has_several_answers(&response)) {
+        return Some(response);
     }
+    let Ok(mut message) = Message::from_vec(&response) else {
+        return fits.then_some(response);
+    };
+    rotate(&mut message.answers, request.metadata.id);
+    encode(&message, request, transport)
 }
 
 /// The message's bytes. Of a response that is too large as many records stay as fit, with the mark that asks for TCP: some clients
@@ -317,6 +336,7 @@ mod tests {
                 server: "10.43.0.10".parse().expect("address"),
                 state,
                 custom: &Custom::default(),
+                nodes: &NodeNames::default(),
             },
         )
     }

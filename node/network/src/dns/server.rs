@@ -18,6 +18,7 @@ use super::custom::Custom;
 use super::feed::{Settings, Update};
 use super::forward::Forwarder;
 use super::metrics::{Metric, SERVER, code_label, type_label};
+use super::node_names::NodeNames;
 use super::resolv_conf::ResolvConf;
 use super::resolver::{read_message, write_message};
 use super::response::{
@@ -25,7 +26,7 @@ use super::response::{
 };
 use super::slots::Slots;
 use super::socket::Sockets;
-use super::{DnsError, zone};
+use super::{DnsError, wire, zone};
 use crate::services::ServiceState;
 
 /// The most queries that wait for the host's resolvers at a time; further ones are answered with a failure.
@@ -47,6 +48,7 @@ pub(super) struct Server {
     /// All addresses of the cluster DNS.
     own: Vec<IpAddr>,
     custom: RwLock<Custom>,
+    nodes: RwLock<NodeNames>,
     resolv_conf: ResolvConf,
     host: Forwarder,
     forwarded: Arc<Slots>,
@@ -63,10 +65,17 @@ struct Request {
 }
 
 impl Request {
-    fn parse(bytes: Vec<u8>, transport: Transport) -> Option<Request> {
-        Some(Request {
+    /// The error is the response to what cannot be decoded, if that gets one.
+    fn parse(bytes: Vec<u8>, transport: Transport) -> Result<Request, Option<Vec<u8>>> {
+        let (message, bytes) = match Message::from_vec(&bytes) {
+            Ok(message) => (message, bytes),
+            Err(_) => wire::without_options(&bytes)
+                .and_then(|plain| Some((Message::from_vec(&plain).ok()?, plain)))
+                .ok_or_else(|| wire::format_error(&bytes))?,
+        };
+        Ok(Request {
             received: Instant::now(),
-            message: Message::from_vec(&bytes).ok()?,
+            message,
             bytes,
             transport,
         })
@@ -91,8 +100,12 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
         let Ok((length, client)) = received else {
             continue;
         };
-        let Some(request) = Request::parse(buffer[..length].to_vec(), Transport::Udp) else {
-            continue;
+        let request = match Request::parse(buffer[..length].to_vec(), Transport::Udp) {
+            Ok(request) => request,
+            Err(response) => {
+                send(&socket, response, client).await;
+                continue;
+            }
         };
         let response = match server.decide(&request.message) {
             Decision::Reply(reply) => request.encode(&reply),
@@ -108,8 +121,16 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
                     continue;
                 }
                 None => {
-                    Metric::ForwardRejects.count(&[]);
-                    request.failure()
+                    let to = chase
+                        .is_none()
+                        .then(|| to.as_deref().unwrap_or(&server.host));
+                    let cached = to.and_then(|to| to.cached(&request.bytes, Transport::Udp));
+                    let cached =
+                        cached.and_then(|found| fit(found, &request.message, Transport::Udp));
+                    cached.or_else(|| {
+                        Metric::ForwardRejects.count(&[]);
+                        request.failure()
+                    })
                 }
             },
         };
@@ -161,6 +182,7 @@ impl Server {
             resolv_conf: ResolvConf::new(settings.resolv_conf, settings.addresses.clone()),
             own: settings.addresses,
             custom: RwLock::default(),
+            nodes: RwLock::default(),
             host: Forwarder::host(),
             forwarded: Slots::new(MAX_FORWARDED),
             tasks: TaskTracker::new(),
@@ -171,6 +193,7 @@ impl Server {
         match update {
             Update::Change(change) => self.services.write().0.apply(change),
             Update::Custom(files) => *self.custom.write() = Custom::read(&files, &self.own).0,
+            Update::Nodes(nodes) => *self.nodes.write() = NodeNames::new(&nodes),
             Update::Serve { known } => self.services.write().1 = known,
         }
     }
@@ -196,6 +219,7 @@ impl Server {
             server: self.address,
             state: known.then_some(state),
             custom: &self.custom.read(),
+            nodes: &self.nodes.read(),
         };
         decide(request, &cluster)
     }
@@ -205,8 +229,13 @@ impl Server {
         while let Ok(Ok(query)) =
             tokio::time::timeout(IDLE_TIMEOUT, read_message(&mut stream)).await
         {
-            let Some(request) = Request::parse(query, Transport::Tcp) else {
-                return;
+            let request = match Request::parse(query, Transport::Tcp) {
+                Ok(request) => request,
+                Err(None) => return,
+                Err(Some(response)) => {
+                    let sending = write_message(&mut stream, &response);
+                    return drop(tokio::time::timeout(IDLE_TIMEOUT, sending).await);
+                }
             };
             let response = match self.decide(&request.message) {
                 Decision::Reply(reply) => request.encode(&reply),

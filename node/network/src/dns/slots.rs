@@ -1,4 +1,4 @@
-//! A limit on concurrent work, of which no single client gets more than a quarter.
+//! A limit on concurrent work, whose last quarter is for clients that have less than a quarter.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -26,7 +26,8 @@ impl Slots {
     pub(super) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Slot> {
         let (all, clients) = &mut *self.taken.lock();
         let own = clients.get(&client).copied().unwrap_or(0);
-        (*all < self.limit && own < self.limit / 4).then(|| {
+        let quarter = self.limit / 4;
+        (*all < self.limit - quarter || *all < self.limit && own < quarter).then(|| {
             *all += 1;
             clients.insert(client, own + 1);
             Slot(self.clone(), client)
@@ -53,7 +54,7 @@ mod tests {
         let slots = Slots::new(8);
         let take_all = |n| Vec::from_iter(std::iter::from_fn(|| slots.take([10, 42, 0, n].into())));
         let taken = [1, 2, 3, 4, 5].map(take_all);
-        assert_eq!(taken.each_ref().map(Vec::len), [2, 2, 2, 2, 0]);
+        assert_eq!(taken.each_ref().map(Vec::len), [6, 2, 0, 0, 0]);
         drop(taken);
         assert_eq!(*slots.taken.lock(), (0, HashMap::new()));
     }

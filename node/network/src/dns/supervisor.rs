@@ -19,10 +19,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::custom::Files;
 use super::feed::{Feed, METRICS, READY, Settings, Update};
+use super::node_names::NodeAddresses;
 use super::probe::{ProbeError, probe};
 use super::socket::Sockets;
 use super::{DnsConfig, DnsError, PORT, config_map, host_resolv_conf, metrics, process, zone};
 use crate::checkpoint::Checkpoint;
+use crate::routes::Nodes;
 use crate::services::{ServiceCache, ServiceState, Snapshot};
 
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
@@ -52,6 +54,9 @@ pub(crate) struct Sources<'a> {
     pub(crate) services: &'a ServiceCache,
     /// Gives the Services of the checkpoint.
     pub(crate) saved: &'a (dyn Fn() -> Option<Snapshot> + Sync),
+    /// Until they are listed, those of the checkpoint count.
+    pub(crate) nodes: watch::Receiver<Option<Nodes>>,
+    pub(crate) saved_nodes: &'a Checkpoint,
     pub(crate) check: Check,
 }
 
@@ -61,6 +66,19 @@ impl Sources<'_> {
             true => Some(self.services.state().snapshot()),
             false => (self.saved)(),
         }
+    }
+
+    fn node_addresses(&self) -> NodeAddresses {
+        let of = |nodes: &Nodes| {
+            nodes
+                .iter()
+                .map(|(name, node)| (name.clone(), node.internal_ips()))
+                .collect()
+        };
+        let listed = self.nodes.borrow().as_ref().map(of);
+        listed
+            .or_else(|| self.saved_nodes.load().as_ref().map(of))
+            .unwrap_or_default()
     }
 
     /// Whether the address leads to the user's own DNS server, as any Service's does to its endpoints. A probe goes there too.
@@ -274,9 +292,16 @@ impl Supervisor {
         feed.send_line(&settings).await?;
         let files = custom.borrow_and_update().clone();
         feed.send_line(&Update::Custom(files)).await?;
+        let mut nodes = sources.nodes.clone();
+        feed.send_line(&Update::Nodes(sources.node_addresses()))
+            .await?;
         feed.send(sources.snapshot()).await?;
         loop {
             tokio::select! {
+                Ok(()) = nodes.changed() => {
+                    feed.send_line(&Update::Nodes(sources.node_addresses())).await?;
+                    sleep(FEED_INTERVAL).await;
+                }
                 Ok(()) = custom.changed() => {
                     let files = custom.borrow_and_update().clone();
                     feed.send_line(&Update::Custom(files)).await?;

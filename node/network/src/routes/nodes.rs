@@ -45,11 +45,18 @@ impl NodeNetwork {
         all.map(IpNet::trunc).collect()
     }
 
+    /// IPv4 first.
+    pub(crate) fn internal_ips(&self) -> Vec<IpAddr> {
+        once(&self.address)
+            .chain(&self.other_addresses)
+            .copied()
+            .collect()
+    }
+
     /// Those of its `--network-interface`, or else its InternalIPs; IPv4 first.
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
         if self.annotations.addresses.is_empty() {
-            let all = once(&self.address).chain(&self.other_addresses);
-            return all.copied().collect();
+            return self.internal_ips();
         }
         self.annotations.addresses.clone()
     }

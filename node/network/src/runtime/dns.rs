@@ -39,6 +39,8 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
         client: network.client.clone(),
         services: &network.services,
         saved: &|| Some(shared.saved_services.load::<Saved>()?.services),
+        nodes: shared.nodes.subscribe(),
+        saved_nodes: &shared.saved_nodes,
         check: shared.check("dns", FIX),
     };
     let (config, sources) = (&config, &sources);

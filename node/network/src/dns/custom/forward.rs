@@ -30,9 +30,7 @@ fn addresses(word: &str, context: &mut Context<'_>) -> Result<Vec<SocketAddr>, C
     let usual_port = |address| SocketAddr::new(address, 53);
     let found: Vec<_> = match plain.parse().or(plain.parse().map(usual_port)) {
         Ok(address) => vec![address],
-        Err(_) => nameservers(context.file(word).unwrap_or_default())
-            .map(usual_port)
-            .collect(),
+        Err(_) => nameservers(context.file(word).unwrap_or_default()).collect(),
     };
     match found.is_empty() {
         true => Err(ConfigError::Resolver(word.to_owned())),

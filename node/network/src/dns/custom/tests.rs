@@ -65,6 +65,22 @@ fn check(keys: &[(&str, &str)], rows: &[&str]) {
 }
 
 #[test]
+fn the_cluster_is_served_under_further_domains() {
+    let keys = [
+        ("east.server", "east.internal:53 {\n kubernetes\n}"),
+        ("west.override", "kubernetes west.internal in-addr.arpa"),
+    ];
+    let rows = [
+        "web.ns.svc.east.internal A NoError 10.43.0.5",
+        "web.ns.svc.west.internal A NoError 10.43.0.5",
+        "web.ns.svc.cluster.local A NoError 10.43.0.5",
+        "web.ns.svc.north.internal A host",
+        "1.2.0.192.in-addr.arpa PTR host",
+    ];
+    check(&keys, &rows);
+}
+
+#[test]
 fn a_zone_file_is_served() {
     let server = "corp.example:53 {\n errors\n cache 30\n file /etc/coredns/custom/corp.db\n}";
     let rows = [

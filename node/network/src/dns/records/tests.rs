@@ -32,7 +32,7 @@ fn state() -> ServiceState {
         &mut state,
         "web",
         json!({"clusterIP": "10.43.0.5", "ports": ports}),
-        json!([]),
+        json!([{"addresses": ["10.42.0.6"]}]),
     );
     add(
         &mut state,
@@ -180,6 +180,30 @@ fn headless_services() {
         "9.0.42.10.in-addr.arpa.",
         RecordType::PTR,
         expect!["Elsewhere"],
+    );
+}
+
+#[test]
+fn single_endpoints() {
+    check(
+        "6.0.42.10.in-addr.arpa.",
+        RecordType::PTR,
+        expect![[r#"
+            6.0.42.10.in-addr.arpa. PTR 10-42-0-6.web.ns.svc.cluster.local.
+        "#]],
+    );
+    check(
+        "db-0.db.ns.svc.cluster.local.",
+        RecordType::SRV,
+        expect![[r#"
+            db-0.db.ns.svc.cluster.local. SRV 0 100 8080 db-0.db.ns.svc.cluster.local.
+            + db-0.db.ns.svc.cluster.local. A 10.42.0.7
+        "#]],
+    );
+    check(
+        "10-42-0-7.ns.pod.cluster.local.",
+        RecordType::SRV,
+        expect![[""]],
     );
 }
 

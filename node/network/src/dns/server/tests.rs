@@ -88,6 +88,9 @@ fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &s
     server.update(Update::Custom(
         [("a.override".into(), directives.into())].into(),
     ));
+    server.update(Update::Nodes(
+        [("node-1".into(), vec![[192, 0, 2, 11].into()])].into(),
+    ));
     server.update(Update::Serve { known: true });
     let sockets = Sockets::bind(SocketAddr::new(address, 0)).expect("sockets");
     let (udp, tcp) = sockets.ports().expect("ports");
@@ -215,4 +218,99 @@ async fn ipv6_is_served_and_named() {
         client.answers(&reverse, RecordType::PTR).await,
         [format!("{reverse} {name}")]
     );
+}
+
+#[tokio::test]
+async fn nodes_have_names() {
+    let client = start(
+        Ipv4Addr::LOCALHOST.into(),
+        &[],
+        "rewrite name shop.example node-1",
+    );
+    for (name, kind, expected) in [
+        ("Node-1.", RecordType::A, "192.0.2.11"),
+        ("shop.example.", RecordType::A, "192.0.2.11"),
+        ("11.2.0.192.in-addr.arpa.", RecordType::PTR, "node-1."),
+    ] {
+        assert_eq!(
+            client.answers(name, kind).await,
+            [format!("{name} {expected}")]
+        );
+    }
+    let other_family = client
+        .ask("node-1.", RecordType::AAAA, Transport::Udp)
+        .await;
+    assert_eq!(other_family.metadata.response_code, ResponseCode::NoError);
+}
+
+#[tokio::test]
+async fn forwarded_addresses_take_turns() {
+    let (_upstream, address) = Upstream::start().await;
+    let services = [(
+        "alias",
+        json!({"type": "ExternalName", "externalName": "big.example"}),
+    )];
+    let client = start(
+        Ipv4Addr::LOCALHOST.into(),
+        &services,
+        &format!("forward . {address}"),
+    );
+    for (name, aliases) in [("big.example.", 0), ("alias.ns.svc.cluster.local.", 1)] {
+        let mut first = std::collections::BTreeSet::new();
+        for _ in 0..20 {
+            let answers = client
+                .ask(name, RecordType::A, Transport::Tcp)
+                .await
+                .answers;
+            assert_eq!(answers[aliases].record_type(), RecordType::A);
+            first.insert(answers[aliases].data.to_string());
+        }
+        assert!(first.len() > 3, "{name}: {first:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_query_gets_formerr_and_the_do_bit_is_copied() {
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], "");
+    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
+    let exchange = async |query: &[u8]| {
+        let mut buffer = [0; 512];
+        socket.send_to(query, client.udp).await.expect("sent");
+        let length = timeout(TIMEOUT, socket.recv(&mut buffer))
+            .await
+            .expect("in time");
+        Message::from_vec(&buffer[..length.expect("a response")]).expect("a message")
+    };
+    // It has the DO bit, and a client subnet of the family 0.
+    let query = b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x06node-1\0\0\x01\0\x01\0\0\x29\x10\0\0\0\x80\0\0\x08\0\x08\0\x04\0\0\0\0";
+    let response = exchange(query).await;
+    assert_eq!(response.answers.len(), 1);
+    assert!(response.edns.expect("EDNS").flags().dnssec_ok);
+    assert_eq!(
+        exchange(&query[..21]).await.metadata.response_code,
+        ResponseCode::FormErr
+    );
+}
+
+#[tokio::test]
+async fn a_client_over_tcp_is_served_by_a_resolver_without_tcp() {
+    let udp = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+    let directives = format!("forward . {}", udp.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
+            // It has no limit on the size of a response.
+            send(
+                &udp,
+                Upstream::default().respond(&buffer[..length], Transport::Tcp),
+                client,
+            )
+            .await;
+        }
+    });
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], &directives);
+    let response = client
+        .ask("big.example.", RecordType::A, Transport::Tcp)
+        .await;
+    assert_eq!(response.answers.len(), 200);
 }

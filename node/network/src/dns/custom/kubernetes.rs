@@ -1,0 +1,57 @@
+//! The directive `kubernetes`: the cluster's names, also under further domains.
+
+use hickory_proto::rr::{Name, RecordType};
+
+use super::{ClusterLookup, ConfigError, Context, Directive};
+use crate::dns::outcome::Outcome;
+
+#[derive(Debug, Default)]
+pub(super) struct Kubernetes {
+    /// Its zones, without the root and the reverse ones.
+    domains: Vec<Name>,
+}
+
+impl Kubernetes {
+    pub(super) fn read(
+        directive: &Directive,
+        context: &mut Context<'_>,
+    ) -> Result<Kubernetes, ConfigError> {
+        let mut domains = context.zones_or_own(&directive.arguments())?;
+        domains.retain(|zone| {
+            zone.iter()
+                .next_back()
+                .is_some_and(|label| label != b"arpa")
+        });
+        directive
+            .block
+            .iter()
+            .for_each(|option| context.unsupported(option));
+        Ok(Kubernetes { domains })
+    }
+
+    /// `domain` is the cluster's own. The targets of SRV records stay in it.
+    pub(super) fn answer(
+        &self,
+        name: &Name,
+        domain: &Name,
+        cluster: ClusterLookup<'_>,
+    ) -> Option<Outcome> {
+        let further = self.domains.iter().find(|zone| zone.zone_of(name));
+        let Some(zone) = further.filter(|_| !domain.zone_of(name)) else {
+            return cluster(name);
+        };
+        let labels = name.iter().take(name.iter().len() - zone.iter().len());
+        let own = Name::from_labels(labels).ok()?.append_domain(domain).ok()?;
+        let mut outcome = cluster(&own)?;
+        if let Outcome::Answer(answer) = &mut outcome {
+            answer
+                .answers
+                .iter_mut()
+                .for_each(|record| record.name = name.clone());
+            let authorities = answer.authorities.iter_mut();
+            let starts = authorities.filter(|record| record.record_type() == RecordType::SOA);
+            starts.for_each(|record| record.name = zone.clone());
+        }
+        Some(outcome)
+    }
+}

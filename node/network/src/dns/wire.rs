@@ -1,0 +1,101 @@
+//! What is read from the bytes of a message without decoding it, or when it cannot be decoded. Pure.
+
+const HEADER_BYTES: usize = 12;
+/// Bits of the header's third byte.
+const RESPONSE: u8 = 0x80;
+const TRUNCATED: u8 = 0x02;
+const OPCODE_AND_RECURSION: u8 = 0x79;
+const FORMERR: u8 = 1;
+
+/// The name, type and class of a message that has one question.
+fn question(message: &[u8]) -> Option<&[u8]> {
+    let rest = message
+        .get(HEADER_BYTES..)
+        .filter(|_| message[4..6] == [0, 1])?;
+    let mut end = 0;
+    while let length @ 1.. = *rest.get(end)? {
+        end += usize::from(length) + 1;
+    }
+    rest.get(..end + 5)
+}
+
+/// Whether a response has the id and the question of a query (RFC 5452, 9.1). Some servers leave the question out of an error.
+pub(super) fn is_response_to(response: &[u8], query: &[u8]) -> bool {
+    if response.len() < HEADER_BYTES || response[..2] != query[..2] || response[2] & RESPONSE == 0 {
+        return false;
+    }
+    match (question(response), question(query)) {
+        (Some(answered), Some(asked)) => {
+            let (name, kind) = asked.split_at(asked.len() - 4);
+            answered
+                .strip_suffix(kind)
+                .is_some_and(|theirs| theirs.eq_ignore_ascii_case(name))
+        }
+        _ => response[6..8] == [0, 0] && (response[3] & 0x0f != 0 || is_truncated(response)),
+    }
+}
+
+pub(super) fn is_truncated(message: &[u8]) -> bool {
+    message.get(2).is_some_and(|flags| flags & TRUNCATED != 0)
+}
+
+pub(super) fn has_several_answers(message: &[u8]) -> bool {
+    message.get(6..8).is_some_and(|count| count > &[0, 1][..])
+}
+
+/// The query without its EDNS options, which a server may ignore (RFC 6891, 6.1.2). The decoder rejects some that are valid, such as
+/// a client subnet of the family 0.
+pub(super) fn without_options(query: &[u8]) -> Option<Vec<u8>> {
+    let start = HEADER_BYTES + question(query)?.len();
+    // The root's name, the type OPT, the payload size and the flags; then the length of the options.
+    let (record, rest) = query[start..].split_first_chunk::<9>()?;
+    let (length, options) = rest.split_first_chunk::<2>()?;
+    let is_whole = usize::from(u16::from_be_bytes(*length)) == options.len();
+    (record[..3] == [0, 0, 41] && is_whole).then(|| [&query[..start + 9], &[0, 0]].concat())
+}
+
+/// The response to a query that cannot be decoded (RFC 1035, 4.1.1); none to what is no query.
+pub(super) fn format_error(query: &[u8]) -> Option<Vec<u8>> {
+    let header = query
+        .first_chunk::<HEADER_BYTES>()
+        .filter(|header| header[2] & RESPONSE == 0)?;
+    let flags = [header[2] & OPCODE_AND_RECURSION | RESPONSE, FORMERR];
+    Some([&header[..2], &flags, &[0; 8]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::Message;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+
+    #[test]
+    fn a_response_must_repeat_the_question() {
+        let response = |question: &[u8]| [b"\0\x07\x81\x80\0\x01\0\0\0\0\0\0", question].concat();
+        assert!(is_response_to(&response(b"\x01A\0\0\x01\0\x01"), QUERY));
+        assert!(!is_response_to(&response(b"\x01b\0\0\x01\0\x01"), QUERY));
+        assert!(!is_response_to(&response(b"\x01a\0\0\x1c\0\x01"), QUERY));
+        assert!(is_response_to(&format_error(QUERY).unwrap(), QUERY));
+        assert!(!is_response_to(QUERY, QUERY));
+    }
+
+    #[test]
+    fn a_query_with_a_client_subnet_of_the_family_0_is_decoded() {
+        let mut query = [QUERY, b"\0\0\x29\x10\0\0\0\x80\0\0\x08\0\x08\0\x04\0\0\0\0"].concat();
+        query[11] = 1;
+        let message = Message::from_vec(&without_options(&query).unwrap()).unwrap();
+        assert_eq!(message.edns.unwrap().max_payload(), 4096);
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_handled_and_an_error_is_never_answered(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
+            let bytes = [&QUERY[..keep], &tail].concat();
+            let _ = (without_options(&bytes), is_response_to(&bytes, QUERY), has_several_answers(&bytes));
+            prop_assert_eq!(format_error(&bytes).and_then(|error| format_error(&error)), None);
+        }
+    }
+}
