@@ -5,13 +5,16 @@
 //! | `pool` | the addresses of LoadBalancer Services: the agent itself responds for them, and no interface has them |
 //! | `candidates` | which of them this node may hold, and how well it would serve each |
 //! | `election` | which node holds which of them |
+//! | `parked` | how the kernel keeps them through a restart of the agent |
 //! | `virtual_ip` | an address that a program listens on: on the interface, with a lifetime that is renewed |
-//! | `links`, `packets`, `socket` | where an address belongs, what is sent, and how |
+//! | `links`, `expiring`, `packets`, `socket` | where an address belongs, how it gets there, what is sent, and how |
 
 mod candidates;
 mod election;
+mod expiring;
 mod links;
 mod packets;
+mod parked;
 mod pool;
 mod socket;
 #[cfg(test)]
@@ -21,6 +24,7 @@ mod virtual_ip;
 use std::net::IpAddr;
 use std::time::Duration;
 
+pub(crate) use parked::{parked_checkpoint, take_parked};
 pub(crate) use pool::{Pool, run};
 pub use virtual_ip::VirtualIp;
 

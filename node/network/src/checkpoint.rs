@@ -41,6 +41,11 @@ impl Checkpoint {
         Ok(bytes.len() as u64)
     }
 
+    pub(crate) fn remove(&self) {
+        // One that stays is as stale as any checkpoint may be.
+        let _ = std::fs::remove_file(&self.0);
+    }
+
     /// Saves what `current` gives whenever that has changed, and a last time at `stop`. It gives none while nothing is known.
     pub(crate) async fn keep_saved<T>(
         &self,

@@ -13,7 +13,7 @@ const MOST_ENDPOINTS_UNREACHABLE: u8 = 2;
 const ALL_ENDPOINTS_UNREACHABLE: u8 = 4;
 /// The node hears of no changes, so its endpoints may be gone.
 pub(super) const WITHOUT_MASTERS: u8 = 16;
-const NOT_FORWARDING: u8 = 32;
+pub(super) const NOT_FORWARDING: u8 = 32;
 
 /// How well this node would serve an address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,14 @@ pub(super) struct OwnState<'a> {
     /// Whether the Services are from a master, and not from the checkpoint.
     pub(super) is_synced: bool,
     pub(super) silent_nodes: &'a BTreeSet<String>,
+}
+
+/// Whichever node may hold them.
+pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
+    let services = state.services().filter(|service| service.pool_address);
+    services
+        .flat_map(|service| service.load_balancer_ips.iter().copied())
+        .collect()
 }
 
 /// The node must be able to serve every Service that shares an address.

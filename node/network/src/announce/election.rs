@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::announcement_interval;
-use super::candidates::{Fitness, WITHOUT_MASTERS};
+use super::candidates::{Fitness, NOT_FORWARDING, WITHOUT_MASTERS};
 use super::packets::{Claim, as_ipv6};
 
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_millis(300);
@@ -20,8 +20,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay of the lowest priority.
 const MAX_DELAY: Duration = Duration::from_millis(300);
 
-/// How long the reply to a probe is awaited.
+/// How long the reply to a probe is awaited after a holder has fallen silent. No other host can have had the address until then.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// `PROBE_NUM`, `PROBE_MIN` and `ANNOUNCE_WAIT` of RFC 5227, for any other address: a sleeping host responds late.
+const PROBE_NUM: u32 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
 /// The time until an address that another host has is probed again.
 const CONFLICT_RETRY: Duration = Duration::from_secs(2);
 /// A holder defends its address once in this time, and gives it up at a second conflict (RFC 5227, 2.4 b).
@@ -37,7 +41,9 @@ enum State {
         better_since: Option<Instant>,
     },
     Probing {
-        take_at: Instant,
+        /// When the next probe is sent, or the address is taken after the last.
+        next_at: Instant,
+        probes_left: u32,
     },
     Holder {
         since: Instant,
@@ -62,6 +68,8 @@ struct Candidacy {
     state: State,
     fitness: Fitness,
     priority: u64,
+    /// Whether a node has held the address, and no other host has claimed it since.
+    had_holder: bool,
 }
 
 impl Candidacy {
@@ -115,8 +123,13 @@ impl Election {
         }
     }
 
-    /// Sets the addresses that this node may hold.
-    pub(super) fn set_candidates(&mut self, wanted: &BTreeMap<IpAddr, Fitness>, now: Instant) {
+    /// Sets the addresses that this node may hold. `had_holder` says whether a node has advertised one lately.
+    pub(super) fn set_candidates(
+        &mut self,
+        wanted: &BTreeMap<IpAddr, Fitness>,
+        had_holder: impl Fn(IpAddr) -> bool,
+        now: Instant,
+    ) {
         let released: Vec<IpAddr> = self.held().filter(|a| !wanted.contains_key(a)).collect();
         self.released.extend(released);
         self.addresses
@@ -124,7 +137,8 @@ impl Election {
         for (&address, &fitness) in wanted {
             let own = self.addresses.entry(address).or_insert_with(|| {
                 let mut new = Candidacy {
-                    state: State::Probing { take_at: now },
+                    state: State::holder(now),
+                    had_holder: had_holder(address),
                     fitness,
                     priority: priority(self.node, address),
                 };
@@ -142,6 +156,7 @@ impl Election {
             let Some(own) = self.addresses.get_mut(&address) else {
                 continue;
             };
+            own.had_holder = true;
             // What was taken while this node did not run stays with its new holder.
             let wins = |theirs| {
                 !was_frozen
@@ -165,6 +180,22 @@ impl Election {
         }
     }
 
+    /// Goes on with an address that this node has held through a restart of its agent.
+    pub(super) fn resume(&mut self, address: IpAddr, now: Instant) {
+        if let Some(own) = self.addresses.get_mut(&address) {
+            (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now);
+        }
+    }
+
+    /// The last holder responds for the address, although its advertisements are lost or its agent restarts.
+    pub(super) fn holder_responded(&mut self, address: IpAddr, now: Instant) {
+        if let Some(own) = self.addresses.get_mut(&address)
+            && matches!(own.state, State::Probing { .. })
+        {
+            own.wait(now + TIMEOUT, None);
+        }
+    }
+
     /// A host that takes no part in the election says that it has the address. Says whether that concerns this node.
     pub(super) fn conflict(&mut self, address: IpAddr, now: Instant) -> bool {
         let Some(own) = self.addresses.get_mut(&address) else {
@@ -177,7 +208,10 @@ impl Election {
                 defended,
                 ..
             } if now - *defended >= DEFEND_INTERVAL => (*announce_at, *defended) = (now, now),
-            _ => own.wait(now + CONFLICT_RETRY, None),
+            _ => {
+                own.had_holder = false;
+                own.wait(now + CONFLICT_RETRY, None);
+            }
         }
         true
     }
@@ -190,14 +224,41 @@ impl Election {
         for (address, own) in &mut self.addresses {
             match own.state {
                 State::Backup { probe_at, .. } if probe_at <= now => {
-                    // The holder may have stood still too, as the guests of one hypervisor do.
+                    let (wait, probes_left) = match own.had_holder {
+                        // The holder may have stood still too, as the guests of one hypervisor do.
+                        true if was_frozen => (TIMEOUT, 0),
+                        true => (PROBE_TIMEOUT, 0),
+                        false => (PROBE_INTERVAL, PROBE_NUM - 1),
+                    };
+                    let next_at = now + wait;
                     own.state = State::Probing {
-                        take_at: now + if was_frozen { TIMEOUT } else { PROBE_TIMEOUT },
+                        next_at,
+                        probes_left,
                     };
                     outgoing.probe.push(*address);
                 }
-                State::Probing { take_at } if take_at <= now => {
-                    (own.state, self.advertise_at) = (State::holder(now), now)
+                State::Probing {
+                    next_at,
+                    probes_left: 0,
+                } if next_at <= now => {
+                    (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now)
+                }
+                State::Probing {
+                    next_at,
+                    probes_left,
+                } if next_at <= now => {
+                    let probes_left = probes_left - 1;
+                    let next_at = now
+                        + if probes_left == 0 {
+                            ANNOUNCE_WAIT
+                        } else {
+                            PROBE_INTERVAL
+                        };
+                    own.state = State::Probing {
+                        next_at,
+                        probes_left,
+                    };
+                    outgoing.probe.push(*address);
                 }
                 _ => {}
             }
@@ -229,7 +290,7 @@ impl Election {
     pub(super) fn next_step(&self) -> Instant {
         let due = self.addresses.values().map(|own| match own.state {
             State::Backup { probe_at, .. } => probe_at,
-            State::Probing { take_at } => take_at,
+            State::Probing { next_at, .. } => next_at,
             State::Holder { announce_at, .. } => announce_at,
         });
         due.fold(self.advertise_at, Instant::min)
@@ -239,6 +300,13 @@ impl Election {
         self.addresses
             .iter()
             .filter_map(|(address, own)| own.is_held().then_some(*address))
+    }
+
+    /// Those that its rules serve, with or without an agent.
+    pub(super) fn forwarded(&self) -> impl Iterator<Item = IpAddr> {
+        let is_forwarded =
+            |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
+        self.held().filter(is_forwarded)
     }
 
     /// Whether this node responds to a request for the address.

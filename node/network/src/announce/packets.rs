@@ -73,15 +73,19 @@ pub(super) fn mac_text(mac: &Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// The address that the sender of an ARP reply, a gratuitous ARP request or a neighbour advertisement says it has. Other requests
-/// prove nothing: a node that still answers a client from a former address may send them.
+/// The address that the sender of an ARP or NDP packet uses as its own. Every packet counts (RFC 5227, 2.4): Linux announces no IPv4
+/// address, and shows it only as the sender of its requests.
 pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
-    if let Some([operation, rest @ ..]) = bytes.strip_prefix(&ARP_HEADER) {
-        let (sender, target) = (rest.get(6..)?.first_chunk::<4>()?, rest.get(16..20)?);
-        return (*operation == ARP_REPLY || sender == target).then(|| (*sender).into());
+    if let Some([_, rest @ ..]) = bytes.strip_prefix(&ARP_HEADER) {
+        return Some((*rest.get(6..)?.first_chunk::<4>()?).into());
     }
-    let target = *bytes.get(48..)?.first_chunk::<16>()?;
-    (bytes[6..8] == [ICMPV6, 255] && bytes[40] == NEIGHBOUR_ADVERTISEMENT).then(|| target.into())
+    let at = |at: usize| Some(IpAddr::from(*bytes.get(at..)?.first_chunk::<16>()?));
+    let (sender, target) = (at(8)?, at(48)?);
+    match (&bytes[6..8], bytes[40]) {
+        ([ICMPV6, 255], NEIGHBOUR_ADVERTISEMENT) => Some(target),
+        ([ICMPV6, 255], NEIGHBOUR_SOLICITATION) => Some(sender),
+        _ => None,
+    }
 }
 
 /// Asks whether anybody has the address, and changes no cache: an ARP probe, or the solicitation of duplicate address detection.

@@ -1,7 +1,7 @@
 //! Announces the pool addresses of LoadBalancer Services.
 //!
-//! No interface gets them: the agent responds to ARP and NDP, and the proxy's rules take the packets that then come. So an address goes
-//! with the process, is never a source address, and leads to no port of the node.
+//! No interface has them while the agent runs: it responds to ARP and NDP, and the proxy's rules take the packets that then come. So an
+//! address goes with a process that dies, is never a source address, and leads to no port of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -11,14 +11,17 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use super::AnnounceError;
-use super::candidates::{Candidates, Fitness, OwnState, candidates};
+use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
 use super::election::Election;
 use super::links::{self, Link};
-use super::packets::{self, Mac, Request};
+use super::packets::{self, Mac, Packet, Request};
+use super::parked::{self, Parked, park, take_parked};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
 use crate::agent::NodeAgent;
+use crate::checkpoint::Checkpoint;
 use crate::kernel::notifications::LinkWatch;
 use crate::local_node::LocalNode;
 use crate::routes::{Balancing, Published};
@@ -26,6 +29,8 @@ use crate::services::{ServiceCache, ServiceState};
 
 /// For so long after its last advertisement, a host's ARP and NDP packets are no conflict: the election decides.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// For so long after its last advertisement, a node that responds for an address still counts as its holder.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(2 * parked::LIFETIME_SECONDS as u64);
 /// Advertisements are not authenticated, so their senders need a limit.
 const MAX_PEERS: usize = 4096;
 /// The time between two Events about one conflict.
@@ -46,26 +51,49 @@ pub(crate) struct Pool {
     pub(crate) routes: watch::Receiver<Option<Published>>,
     /// Gets the addresses that this node holds.
     pub(crate) balancing: watch::Sender<Balancing>,
+    /// The addresses that the kernel holds while the agent restarts.
+    pub(crate) parked: Checkpoint,
 }
 
-/// Runs for ever. It has neither sockets nor timers while there is no address to hold.
-pub(crate) async fn run(mut pool: Pool) -> Result<(), AnnounceError> {
+/// Runs until `stop`, and then parks its addresses. It has neither sockets nor timers while no Service has a pool address.
+pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
+    let (mut announcer, resumed) = (None, take_parked(&pool.parked).await);
+    let serving = serve(&mut pool, &mut announcer, resumed);
+    if let Some(outcome) = stop.run_until_cancelled(serving).await {
+        return outcome;
+    }
+    let segments = announcer.iter().flat_map(|announcer| &announcer.segments);
+    let held =
+        segments.flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip)));
+    let held: Parked = held.collect();
+    park(&held, &pool.parked).await;
+    Ok(())
+}
+
+async fn serve(
+    pool: &mut Pool,
+    announcer: &mut Option<Announcer>,
+    mut resumed: Parked,
+) -> Result<(), AnnounceError> {
     let mut progress = pool.services.progress();
-    let mut announcer: Option<Announcer> = None;
     loop {
         let problems = pool.health.problems();
-        let candidates = pool.candidates(&problems);
-        if announcer.is_none() && !candidates.is_empty() {
-            announcer = Some(Announcer::open(&pool)?);
+        let (addresses, candidates) = pool.candidates(&problems);
+        if announcer.is_none() && !addresses.is_empty() {
+            *announcer = Some(Announcer::open(pool)?);
         }
-        if let Some(announcer) = announcer.as_mut().filter(|a| a.candidates != candidates) {
-            announcer.candidates = candidates;
-            announcer.place(&pool)?;
+        let resumed = std::mem::take(&mut resumed);
+        if let Some(announcer) = announcer {
+            announcer.addresses = addresses;
+            if announcer.candidates != candidates {
+                announcer.candidates = candidates;
+                announcer.place(pool, &resumed)?;
+            }
         }
-        announcer.take_if(|announcer| announcer.candidates.is_empty());
+        announcer.take_if(|announcer| announcer.addresses.is_empty());
         loop {
             let event = async {
-                match &mut announcer {
+                match announcer.as_mut() {
                     Some(announcer) => announcer.serve_until_links_change().await,
                     None => std::future::pending().await,
                 }
@@ -77,15 +105,16 @@ pub(crate) async fn run(mut pool: Pool) -> Result<(), AnnounceError> {
                 _ = pool.health.changed_from(&problems) => break,
                 served = event => served?,
             }
-            if let Some(announcer) = &mut announcer {
-                announcer.place(&pool)?;
+            if let Some(announcer) = announcer {
+                announcer.place(pool, &Parked::new())?;
             }
         }
     }
 }
 
 impl Pool {
-    fn candidates(&mut self, problems: &[health::Problem]) -> Candidates {
+    /// All pool addresses, and those that this node may hold.
+    fn candidates(&mut self, problems: &[health::Problem]) -> (BTreeSet<IpAddr>, Candidates) {
         self.saved.take_if(|_| self.services.synced());
         let node = self.node.borrow().clone();
         let routes = self.routes.borrow().clone().unwrap_or_default();
@@ -95,17 +124,22 @@ impl Pool {
             is_synced: self.services.synced(),
             silent_nodes: &routes.silent_nodes,
         };
-        match &self.saved {
-            _ if node.excluded || !node.eligible => Candidates::new(),
-            Some(saved) => candidates(saved, &own),
-            None => candidates(&self.services.state(), &own),
+        if node.excluded || !node.eligible {
+            return Default::default();
         }
+        let listed = self.services.state();
+        let state = self.saved.as_ref().unwrap_or(&listed);
+        (pool_addresses(state), candidates(state, &own))
     }
 }
 
 /// The sockets, and an election on each link that has had a candidate.
 struct Announcer {
     node: u64,
+    /// Also those that this node may not hold now: it may be the next to have a local endpoint.
+    addresses: BTreeSet<IpAddr>,
+    /// The other node that last advertised each of them, and when.
+    holders: BTreeMap<IpAddr, (Mac, Instant)>,
     candidates: Candidates,
     segments: BTreeMap<u32, Segment>,
     /// Those of which an Event has said that they have no link.
@@ -135,6 +169,8 @@ impl Announcer {
         let hash = Sha256::digest(&pool.node_name);
         Ok(Announcer {
             node: u64::from_be_bytes(std::array::from_fn(|at| hash[at])),
+            addresses: BTreeSet::new(),
+            holders: BTreeMap::new(),
             candidates: Candidates::new(),
             segments: BTreeMap::new(),
             unplaced: BTreeSet::new(),
@@ -150,7 +186,7 @@ impl Announcer {
     }
 
     /// Gives each candidate to the election on its link, if that is up.
-    fn place(&mut self, pool: &Pool) -> Result<(), AnnounceError> {
+    fn place(&mut self, pool: &Pool, resumed: &Parked) -> Result<(), AnnounceError> {
         let (links, now) = (links::read(), Instant::now());
         let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
         let reported = std::mem::take(&mut self.unplaced);
@@ -181,7 +217,12 @@ impl Announcer {
         }
         for (index, segment) in &mut self.segments {
             let addresses = placed.get(index).cloned().unwrap_or_default();
-            segment.election.set_candidates(&addresses, now);
+            let is_recent = |(_, heard): &(Mac, Instant)| now - *heard < HOLDER_TIMEOUT;
+            let had_holder = |address| self.holders.get(&address).is_some_and(is_recent);
+            segment.election.set_candidates(&addresses, had_holder, now);
+            for (_, address) in resumed.iter().filter(|(link, _)| link == index) {
+                segment.election.resume(*address, now);
+            }
         }
         if !self.candidates.keys().any(IpAddr::is_ipv6) {
             self.ndp = None;
@@ -214,11 +255,19 @@ impl Announcer {
     }
 
     fn receive(&mut self, packet: &Received) {
-        if let Some(segment) = self.segments.get_mut(&packet.link)
-            && let Some((sender, claims)) = packets::parse_advertisement(&packet.payload)
+        if let Some((sender, claims)) = packets::parse_advertisement(&packet.payload)
             && sender != self.node
         {
-            segment.election.receive(sender, &claims, Instant::now());
+            for claim in claims
+                .iter()
+                .filter(|c| self.addresses.contains(&c.address))
+            {
+                self.holders
+                    .insert(claim.address, (packet.from, Instant::now()));
+            }
+            if let Some(segment) = self.segments.get_mut(&packet.link) {
+                segment.election.receive(sender, &claims, Instant::now());
+            }
             if self.peers.len() < MAX_PEERS {
                 self.peers.insert(packet.from, Instant::now());
             }
@@ -236,8 +285,15 @@ impl Announcer {
         let (address, now) = (packets::asserted_address(&packet.payload)?, Instant::now());
         let (service, _) = self.candidates.get(&address)?;
         let Segment { link, election, .. } = self.segments.get_mut(&packet.link)?;
-        let is_known = packet.from == link.mac || self.peers.contains_key(&packet.from);
-        if !is_known && election.conflict(address, now) && !self.conflicts.contains_key(&address) {
+        let is_holder = self
+            .holders
+            .get(&address)
+            .is_some_and(|(mac, _)| *mac == packet.from);
+        if packet.from == link.mac {
+            return None;
+        } else if is_holder || self.peers.contains_key(&packet.from) {
+            election.holder_responded(address, now);
+        } else if election.conflict(address, now) && !self.conflicts.contains_key(&address) {
             self.conflicts.insert(address, now);
             let message = format!(
                 "{}. Take the address out of --load-balancer-pool. If that host is a node, let the link of {} pass the Ethernet type {:#x}, \
@@ -280,6 +336,8 @@ impl Announcer {
             self.respond(&packet, Request::from_ipv6);
         }
         self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
+        self.holders
+            .retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
         self.conflicts
             .retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
         for segment in self.segments.values_mut() {
@@ -291,8 +349,17 @@ impl Announcer {
                 .probe
                 .iter()
                 .map(|a| packets::probe(*a, segment.link.mac));
+            // What drops the holder's broadcasts drops ours too.
+            let direct = outgoing.probe.iter().filter_map(|address| {
+                let (to, _) = *self.holders.get(address)?;
+                Some(Packet {
+                    to,
+                    ..packets::probe(*address, segment.link.mac)
+                })
+            });
             for packet in packets::advertisements(self.node, &outgoing.claims)
                 .chain(announcements)
+                .chain(direct)
                 .chain(probes)
             {
                 self.advertisements.send(segment.link.index, &packet);

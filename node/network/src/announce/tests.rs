@@ -96,8 +96,31 @@ fn resolve(client: &Namespace, address: &'static str) -> usize {
     })
 }
 
-/// Announces in a thread of the node until the result is dropped.
+/// Announces in a thread of the node until the result is dropped, which is as `kill -9`.
 fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropGuard {
+    let (kill, no_dir) = (
+        CancellationToken::new(),
+        std::path::Path::new("/nonexistent"),
+    );
+    start_agent(
+        node,
+        name,
+        services,
+        no_dir,
+        &CancellationToken::new(),
+        &kill,
+    );
+    kill.drop_guard()
+}
+
+fn start_agent(
+    node: &Namespace,
+    name: &str,
+    services: &Arc<ServiceCache>,
+    agent_dir: &std::path::Path,
+    stop: &CancellationToken,
+    kill: &CancellationToken,
+) -> std::thread::JoinHandle<()> {
     let pool = Pool {
         node_name: name.to_owned(),
         interface: None,
@@ -108,19 +131,17 @@ fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropG
         health: Default::default(),
         routes: watch::channel(None).1,
         balancing: Default::default(),
+        parked: super::parked_checkpoint(agent_dir),
     };
-    let stop = CancellationToken::new();
-    let running = stop.clone().run_until_cancelled_owned(run(pool));
+    let stop = stop.clone();
+    let running = kill
+        .clone()
+        .run_until_cancelled_owned(async move { run(pool, &stop).await });
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    node.run(|| {
-        drop(std::thread::spawn(move || {
-            runtime.block_on(running).transpose().unwrap()
-        }))
-    });
-    stop.drop_guard()
+    node.run(|| std::thread::spawn(move || _ = runtime.block_on(running).transpose().unwrap()))
 }
 
 fn put_service(services: &ServiceCache, policy: &str) {
@@ -230,6 +251,8 @@ fn a_virtual_ip_is_announced_is_no_source_and_expires() {
         });
         hold(0, false);
         assert!(!nodes[0].sh(&format!("ip route get {peer}")).contains(text));
+        let first = nodes[0].sh("ip -4 -o address show dev eth0 | head -1");
+        assert!(first.contains("192.0.2.10/24"), "{first}");
         eventually("the client gets to the holder", || {
             hold(0, false);
             let to = SocketAddr::new(address, 9);
@@ -318,4 +341,92 @@ fn a_link_that_drops_advertisements_is_named_and_has_one_holder() {
             cached(&client, address).filter(|node| *node == 1)
         });
     }
+}
+
+/// Waits until the other node has probed both addresses so often, and checks all the while that it does not take them.
+fn stays_at_first_node(client: &Namespace, probes: usize) {
+    let rules = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff counter";
+    client.sh(&format!("nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"));
+    eventually("the other node probes", || {
+        assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [0, 0]);
+        let counted =
+            client.sh("nft list table bridge probes | grep -o 'packets [0-9]*' | cut -c9-");
+        (counted.trim().parse::<usize>().unwrap() >= probes).then_some(())
+    });
+    client.sh("nft delete table bridge probes");
+}
+
+/// Starts the second node, and waits until it has heard the advertisements of the first.
+fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache>) -> DropGuard {
+    let running = announce(node, NAMES[1], services);
+    eventually("it listens", || {
+        node.sh("cat /proc/net/packet")
+            .contains("88b5")
+            .then_some(())
+    });
+    client.sh("nft 'table bridge heard { chain c { type filter hook forward priority 0; ether type 0x88b5 counter; }; }'");
+    eventually("it hears the holder", || {
+        let counted =
+            client.sh("nft list table bridge heard | grep -o 'packets [0-9]*' | cut -c9-");
+        (counted.trim().parse::<usize>().unwrap() >= 2).then_some(())
+    });
+    running
+}
+
+#[test]
+fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts() {
+    if let Some(reason) = missing(&["ip", "nft"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let (directory, kill) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+    let _kill = kill.clone().drop_guard();
+    let start = |stop| {
+        start_agent(
+            &nodes[0],
+            NAMES[0],
+            &services,
+            directory.path(),
+            stop,
+            &kill,
+        )
+    };
+    let (stop, never) = (CancellationToken::new(), CancellationToken::new());
+    let agent = start(&stop);
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+    let _second = second_node(&client, &nodes[1], &services);
+
+    client.sh("nft 'table bridge loss { chain c { type filter hook forward priority 0; ether daddr ff:ff:ff:ff:ff:ff drop; }; }'");
+    stays_at_first_node(&client, 3);
+    client.sh("nft delete table bridge loss");
+
+    stop.cancel();
+    agent.join().unwrap();
+    stays_at_first_node(&client, 7);
+    start(&never);
+    let is_parked = || {
+        ADDRESSES
+            .iter()
+            .any(|a| nodes[0].sh("ip address").contains(a))
+    };
+    eventually("the agent takes over", || (!is_parked()).then_some(()));
+    assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
+}
+
+#[test]
+fn a_host_that_gets_the_address_later_is_noticed_by_its_requests() {
+    if let Some(reason) = missing(&["ip"]) {
+        return skip::because(reason);
+    }
+    let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
+    put_service(&services, "Cluster");
+    let _running = announce(&nodes[0], NAMES[0], &services);
+    for (address, peer) in ADDRESSES.into_iter().zip(["192.0.2.77", "2001:db8::77"]) {
+        assert_eq!(resolve(&client, address), 0);
+        nodes[1].ip(&format!("addr add {address} dev eth0 nodad"));
+        let sent = nodes[1].run(move || UdpSocket::bind((address, 0))?.send_to(b"", (peer, 9)));
+        sent.unwrap();
+    }
+    conflicts_are_reported(1);
 }

@@ -4,10 +4,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressScope, CacheInfo};
 use rtnetlink::{AddressAddRequest, Handle};
 use tokio::time::Instant;
 
+use super::expiring::expiring_address;
 use super::links::Link;
 use super::packets::Mac;
 use super::socket::PacketSocket;
@@ -161,23 +161,7 @@ impl VirtualIp {
         tracing::info!(address = %self.address, "released the virtual IP address");
     }
 
-    /// The kernel takes neither an IPv4 address of the scope `host` nor a deprecated IPv6 address as the source of new connections.
     fn request(&self, link: u32) -> AddressAddRequest {
-        let length = ipnet::IpNet::from(self.address).prefix_len();
-        let mut request = self.netlink.address().add(link, self.address, length);
-        let message = request.message_mut();
-        let mut lifetimes = CacheInfo::default();
-        lifetimes.ifa_valid = LIFETIME_SECONDS;
-        let attributes = &mut message.attributes;
-        attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
-        attributes.push(AddressAttribute::CacheInfo(lifetimes));
-        if self.address.is_ipv4() {
-            message.header.scope = AddressScope::Host;
-            attributes.push(AddressAttribute::Label(LABEL.to_owned()));
-        } else {
-            let flags = AddressFlags::Nodad | AddressFlags::Noprefixroute;
-            attributes.push(AddressAttribute::Flags(flags));
-        }
-        request
+        expiring_address(&self.netlink, link, self.address, LABEL, LIFETIME_SECONDS)
     }
 }

@@ -20,7 +20,8 @@ impl Shared {
             health: network.health.clone(),
             routes: self.published.subscribe(),
             balancing: self.balancing.clone(),
+            parked: announce::parked_checkpoint(&network.config.agent_dir),
         };
-        Ok(announce::run(pool).await?)
+        Ok(announce::run(pool, &self.stop).await?)
     }
 }

@@ -41,9 +41,12 @@ impl Simulation {
             };
             match condition {
                 Condition::Frozen => continue,
-                Condition::NotEligible => node.set_candidates(&none, now),
-                _ => node
-                    .set_candidates(&self.addresses.iter().map(|a| (*a, fitness)).collect(), now),
+                Condition::NotEligible => node.set_candidates(&none, |_| true, now),
+                _ => node.set_candidates(
+                    &self.addresses.iter().map(|a| (*a, fitness)).collect(),
+                    |_| true,
+                    now,
+                ),
             }
             let claims = node.step(now).claims;
             sent.extend((*condition != Condition::CutOff).then_some((node.node, claims)));
@@ -138,4 +141,58 @@ fn only_a_holder_that_stays_worse_than_another_node_loses_its_address() {
             assert_eq!(link.holders(conditions), [[*holder]; 8], "{phases:?}");
         }
     }
+}
+
+/// A node that is the only candidate for one address.
+fn alone(had_holder: bool) -> (Election, IpAddr, Instant) {
+    let (now, address) = (Instant::now(), IpAddr::from([192, 0, 2, 1]));
+    let mut node = Election::new(7, now);
+    node.set_candidates(&[(address, Fitness::default())].into(), |_| had_holder, now);
+    (node, address, now)
+}
+
+/// For a minute, answers those probes that are not lost after a delay. Says whether the node ever took the address.
+fn is_taken(
+    had_holder: bool,
+    delay: Duration,
+    is_lost: fn(u32) -> bool,
+    reply: fn(&mut Election, IpAddr, Instant),
+) -> bool {
+    let (mut node, address, start) = alone(had_holder);
+    let (mut replies, mut probes) = (Vec::new(), 0);
+    (0..3000).map(|tick| start + TICK * tick).any(|now| {
+        for _ in replies.extract_if(.., |at| *at <= now) {
+            reply(&mut node, address, now);
+        }
+        for _ in node.step(now).probe {
+            probes += 1;
+            replies.extend((!is_lost(probes)).then_some(now + delay));
+        }
+        node.holds(address)
+    })
+}
+
+#[test]
+fn a_slow_owner_on_a_lossy_link_keeps_its_address() {
+    let conflict = |node: &mut Election, address, now| _ = node.conflict(address, now);
+    for millis in [0, 250, 1900] {
+        let delay = Duration::from_millis(millis);
+        assert!(!is_taken(false, delay, |_| false, conflict), "{millis} ms");
+        assert!(
+            !is_taken(false, delay, |probe| probe % 3 != 0, conflict),
+            "{millis} ms"
+        );
+    }
+    assert!(is_taken(false, Duration::ZERO, |_| true, conflict));
+}
+
+#[test]
+fn a_holder_that_answers_probes_keeps_its_address_without_advertisements() {
+    assert!(!is_taken(true, TICK, |_| false, Election::holder_responded));
+    assert!(is_taken(
+        true,
+        TICK,
+        |probe| probe > 9,
+        Election::holder_responded
+    ));
 }

@@ -1,0 +1,31 @@
+//! An address on an interface that the kernel removes by itself.
+
+use std::net::IpAddr;
+
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
+use rtnetlink::{AddressAddRequest, Handle};
+
+/// It does not become the source of new connections: an IPv4 address has no subnet and follows the interface's own, and an IPv6
+/// address is deprecated. The scope `host` would sort it first, where programs take it for the machine's own.
+///
+/// Programs that list addresses see an IPv4 address under `label` in place of the interface's name.
+pub(super) fn expiring_address(
+    netlink: &Handle,
+    link: u32,
+    address: IpAddr,
+    label: &str,
+    lifetime_seconds: u32,
+) -> AddressAddRequest {
+    let length = ipnet::IpNet::from(address).prefix_len();
+    let mut request = netlink.address().add(link, address, length);
+    let mut lifetimes = CacheInfo::default();
+    lifetimes.ifa_valid = lifetime_seconds;
+    let attributes = &mut request.message_mut().attributes;
+    attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
+    attributes.push(AddressAttribute::CacheInfo(lifetimes));
+    attributes.push(match address {
+        IpAddr::V4(_) => AddressAttribute::Label(label.to_owned()),
+        IpAddr::V6(_) => AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute),
+    });
+    request
+}

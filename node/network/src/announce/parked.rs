@@ -1,0 +1,71 @@
+//! Pool addresses while the agent restarts: the kernel responds for them, so that they do not move and their connections last.
+//!
+//! Other nodes probe an address before they take it, and leave it to a holder that responds. The proxy's rules go on forwarding, and
+//! refuse all other ports. If the agent does not come back, the address expires.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use rtnetlink::{AddressAddRequest, Handle};
+
+use super::expiring::expiring_address;
+use crate::checkpoint::Checkpoint;
+use crate::kernel::netlink::connect;
+
+/// Longer than the restart of a master on a slow machine takes, and short enough for rules that follow no endpoints.
+pub(super) const LIFETIME_SECONDS: u32 = 60;
+const LABEL: &str = "xebec-pool";
+
+/// Addresses, each with the index of its interface.
+pub(super) type Parked = BTreeSet<(u32, IpAddr)>;
+
+pub(crate) fn parked_checkpoint(agent_dir: &Path) -> Checkpoint {
+    Checkpoint::new(agent_dir, "parked-addresses.json")
+}
+
+fn request(netlink: &Handle, (link, address): (u32, IpAddr)) -> AddressAddRequest {
+    expiring_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
+}
+
+/// An address that cannot be parked moves to another node, as after a crash.
+pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
+    if addresses.is_empty() {
+        return;
+    }
+    let parking = async {
+        checkpoint.save(addresses)?;
+        let netlink = connect().map_err(std::io::Error::other)?;
+        for address in addresses {
+            let added = request(&netlink, *address).replace().execute().await;
+            added.map_err(std::io::Error::other)?;
+        }
+        Ok::<_, std::io::Error>(())
+    };
+    match parking.await {
+        Ok(()) => tracing::info!(
+            ?addresses,
+            "left the load balancer addresses to the kernel for {LIFETIME_SECONDS} s"
+        ),
+        Err(error) => {
+            tracing::warn!(%error, "failed to keep the load balancer addresses through a restart")
+        }
+    }
+}
+
+/// Takes the parked addresses off their interfaces, and returns those that had not expired.
+pub(crate) async fn take_parked(checkpoint: &Checkpoint) -> Parked {
+    let mut taken = Parked::new();
+    if let Some(saved) = checkpoint.load::<Parked>()
+        && let Ok(netlink) = connect()
+    {
+        for address in saved {
+            let message = request(&netlink, address).message_mut().clone();
+            if netlink.address().del(message).execute().await.is_ok() {
+                taken.insert(address);
+            }
+        }
+        checkpoint.remove();
+    }
+    taken
+}
