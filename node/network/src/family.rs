@@ -34,6 +34,14 @@ impl IpFamily {
         cidrs.find(|cidr| IpFamily::of(cidr.addr()) == self)
     }
 
+    /// All of these CIDRs that are of this family, without host bits.
+    pub(crate) fn cidrs(self, cidrs: &[IpNet]) -> Vec<IpNet> {
+        let own = cidrs
+            .iter()
+            .filter(|cidr| IpFamily::of(cidr.addr()) == self);
+        own.map(IpNet::trunc).collect()
+    }
+
     pub(crate) fn loopback(self) -> IpAddr {
         match self {
             IpFamily::V4 => std::net::Ipv4Addr::LOCALHOST.into(),

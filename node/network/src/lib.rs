@@ -9,7 +9,7 @@
 //! | `announce` | addresses that one machine at a time announces by ARP and NDP |
 //! | `policy` | NetworkPolicies as nftables rules |
 //! | `dns` | the cluster DNS, in a process of its own |
-//! | `services`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
+//! | `services`, `service_cidrs`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
 //! | `preflight` | tries the rules of all parts for `xebec check` |
 //! | `kernel` | netlink, conntrack, `iptables`, and `nft` with rulesets as data and their differences |
 //!
@@ -33,6 +33,7 @@ mod proxy;
 mod report;
 mod routes;
 mod runtime;
+mod service_cidrs;
 mod services;
 #[cfg(any(test, feature = "testbed"))]
 pub mod testbed;

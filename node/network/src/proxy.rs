@@ -63,7 +63,7 @@ pub struct ProxyConfig {
     /// The addresses of all pods: traffic from elsewhere to a cluster IP is masqueraded.
     pub cluster_cidr: IpNet,
     /// The addresses of Services: those that belong to no Service are rejected.
-    pub service_cidr: Option<IpNet>,
+    pub service_cidrs: Vec<IpNet>,
     /// The cluster DNS, if each node serves it itself. It gets no rule while its Service has no selector.
     pub cluster_dns: Option<IpAddr>,
 }
@@ -87,7 +87,11 @@ impl ProxyConfig {
                 node_name: config.node_name.clone(),
                 node_ip: family.address(&config.node_ips),
                 cluster_cidr: *cluster_cidr,
-                service_cidr: family.cidr(&config.service_cidrs).filter(|_| services),
+                service_cidrs: if services {
+                    family.cidrs(&config.service_cidrs)
+                } else {
+                    Vec::new()
+                },
                 cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
             }
         };
@@ -112,7 +116,7 @@ impl ProxyConfig {
             node_name: "a".into(),
             node_ip: node.parse().ok(),
             cluster_cidr: pods.parse().expect("a CIDR"),
-            service_cidr: services.parse().ok(),
+            service_cidrs: vec![services.parse().expect("a CIDR")],
             cluster_dns: dns.parse().ok(),
         }
     }

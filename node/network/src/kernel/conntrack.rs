@@ -47,10 +47,15 @@ pub(crate) struct Flow {
 }
 
 /// Sets kube-proxy's timeouts for TCP. With the kernel's 60 s in CLOSE_WAIT, a half-closed connection through NAT loses a late response.
+/// A timeout that the host's owner has changed stays.
 pub(crate) fn set_tcp_timeouts() {
-    for (state, seconds) in [("established", "86400"), ("close_wait", "3600")] {
+    for (state, default, seconds) in [
+        ("established", "432000", "86400"),
+        ("close_wait", "60", "3600"),
+    ] {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
-        if let Err(error) = std::fs::write(&path, seconds) {
+        let is_changed = std::fs::read_to_string(&path).is_ok_and(|now| now.trim() != default);
+        if !is_changed && let Err(error) = std::fs::write(&path, seconds) {
             tracing::warn!(%error, path, "failed to set a conntrack timeout");
         }
     }

@@ -8,6 +8,7 @@ use node_io::find_program;
 use tokio::process::Command;
 
 use super::program::{complaint, feed};
+use super::ruleset::Ruleset;
 use crate::error::NetworkError;
 
 /// Whether a chain of a table (`FAMILY NAME`) exists and has rules that `part` occurs in.
@@ -20,6 +21,21 @@ pub(crate) async fn has_table(table: &str) -> bool {
     let tables = list("tables").await;
     let mut names = tables.lines().map(|line| line.strip_prefix("table "));
     names.any(|name| name == Some(table))
+}
+
+/// The names of a table's chains and sets, without their content. Empty if there is no such table.
+pub(crate) async fn outline(table: &str) -> Ruleset {
+    let mut outline = Ruleset::default();
+    for line in list(&format!("table {table}")).await.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["chain", name, "{"] => outline.fixed_chain(name, Vec::new()),
+            ["set", name, "{"] => outline.set("set", name, ""),
+            ["map", name, "{"] => outline.set("map", name, ""),
+            ["counter", name, "{"] => outline.set("counter", name, ""),
+            _ => {}
+        }
+    }
+    outline
 }
 
 /// The packets that each named counter of a table has counted.

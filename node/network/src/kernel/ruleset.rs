@@ -30,6 +30,12 @@ pub(crate) struct Set {
     pub(crate) elements: BTreeMap<String, String>,
 }
 
+impl Set {
+    pub(crate) fn is_dynamic(&self) -> bool {
+        self.specification.contains("flags dynamic")
+    }
+}
+
 /// A chain. Whether and where it is hooked never changes under one name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
@@ -115,6 +121,24 @@ pub(crate) fn full(table: &str, new: &Ruleset) -> String {
     let mut out = format!("add table {table}\ndelete table {table}\nadd table {table}\n");
     out.extend(difference(table, &Ruleset::default(), new));
     out
+}
+
+/// The same in two transactions, but the sets that packets fill keep their elements. `present` has the names of what the table holds.
+///
+/// What is stale goes in the second one: some kernels count the references of flushed rules until their transaction has ended.
+pub(crate) fn full_keeping_dynamic_sets(
+    table: &str,
+    present: &Ruleset,
+    new: &Ruleset,
+) -> [String; 2] {
+    let mut out = format!("add table {table}\nflush table {table}\n");
+    for (name, set) in present.sets.iter().filter(|(_, set)| set.kind != "counter") {
+        if !new.sets.get(name).is_some_and(Set::is_dynamic) {
+            line(&mut out, format_args!("flush {} {table} {name}", set.kind));
+        }
+    }
+    out.extend(difference(table, &Ruleset::default(), new));
+    [out, remove(table, present, new)]
 }
 
 /// The transactions that lead from `old` to `new`, in order; none when they are equal.

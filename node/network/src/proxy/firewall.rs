@@ -16,7 +16,7 @@ use crate::kernel::iptables::{
     RulePosition, RuleWatch, Saved, ensure, is_installed, remove, restore, save,
 };
 use crate::kernel::nft;
-use crate::kernel::ruleset::full;
+use crate::kernel::ruleset::{Ruleset, Set, full, full_keeping_dynamic_sets};
 use crate::kernel::table_watch::TableWatch;
 
 /// The rules of one family that the kernel has.
@@ -37,8 +37,7 @@ impl Rules {
         match config.mode {
             ProxyMode::Nftables => {
                 let (table, all) = Table::new(plan, config);
-                nft::apply("xebec", &full(&table_name(family), &all)).await?;
-                *transactions += 1;
+                replace_table(&table_name(family), &all, transactions).await?;
                 remove_iptables(family).await;
                 Ok(Rules::Nftables(table))
             }
@@ -83,6 +82,33 @@ impl Rules {
         }
         Ok(self)
     }
+}
+
+/// Clients with a session affinity stay with their endpoints, unless another program has made the table unusable.
+async fn replace_table(
+    table: &str,
+    new: &Ruleset,
+    transactions: &mut u32,
+) -> Result<(), NetworkError> {
+    if new.sets.values().any(Set::is_dynamic) {
+        let steps = full_keeping_dynamic_sets(table, &nft::outline(table).await, new);
+        let kept = async {
+            for step in steps.iter().filter(|step| !step.is_empty()) {
+                nft::apply("xebec", step).await?;
+                *transactions += 1;
+            }
+            Ok::<_, NetworkError>(())
+        };
+        match kept.await {
+            Ok(()) => return Ok(()),
+            Err(error) => {
+                tracing::warn!(%error, "failed to keep session affinity; replacing the whole table")
+            }
+        }
+    }
+    nft::apply("xebec", &full(table, new)).await?;
+    *transactions += 1;
+    Ok(())
 }
 
 /// Clears away the rules of both modes in both families.

@@ -111,9 +111,9 @@ impl Builder<'_> {
 
     /// What comes before all Services.
     fn begin(&mut self) {
-        let (cluster, services) = (self.config.cluster_cidr, self.config.service_cidr);
+        let cluster = self.config.cluster_cidr;
         // From outside to a cluster IP: the response must come back through this node.
-        if let Some(services) = services {
+        for services in &self.config.service_cidrs {
             self.nat(
                 SERVICES,
                 format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}"),
@@ -153,7 +153,7 @@ impl Builder<'_> {
         if let Some(dns) = dns {
             self.filter(SERVICES, format!("-d {dns} -j RETURN"));
         }
-        if let Some(services) = self.config.service_cidr {
+        for services in &self.config.service_cidrs {
             self.filter(SERVICES, format!("-d {services} -j {REJECT}"));
         }
     }

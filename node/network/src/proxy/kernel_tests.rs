@@ -2,6 +2,7 @@
 //! pass the same tests.
 
 mod families;
+mod restart;
 mod undone;
 
 use std::io::{ErrorKind, Read, Write};

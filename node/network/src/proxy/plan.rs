@@ -248,7 +248,7 @@ fn in_family(
         // The bridge, the tunnels and the cluster DNS have addresses of this node too.
         let is_inside = |ip: &IpAddr| {
             config
-                .service_cidr
+                .service_cidrs
                 .iter()
                 .chain([&config.cluster_cidr])
                 .any(|cidr| cidr.contains(ip))

@@ -34,7 +34,7 @@ fn examples(config: &ProxyConfig) -> ServiceState {
     let endpoints = [pods.network(), pods.broadcast()]
         .map(|ip| json!({"addresses": [ip], "nodeName": config.node_name}));
     for (name, mut spec) in ["plain", "sticky", "external"].into_iter().zip(specs) {
-        spec["clusterIP"] = json!(config.service_cidr.unwrap_or(pods).network());
+        spec["clusterIP"] = json!(config.service_cidrs.first().unwrap_or(&pods).network());
         let metadata = json!({"namespace": "trial", "name": name, "labels": {"kubernetes.io/service-name": name}});
         let service =
             from_value(json!({"metadata": metadata, "spec": spec})).expect("it is a Service");

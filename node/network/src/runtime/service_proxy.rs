@@ -31,16 +31,19 @@ pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
 
 async fn rules(shared: Arc<Shared>) -> TaskResult {
     let network = &shared.network;
-    let inputs = ProxyInputs {
-        services: network.services.clone(),
-        saved: shared.saved_services.load(),
-        host_ports: network.host_ports.clone(),
-        node: network.local_node.clone(),
-        health: shared.proxy_health.clone(),
-        check: shared.check("proxy", KERNEL_FIX),
-        agent: network.agent.clone(),
+    let run = |config| {
+        let inputs = ProxyInputs {
+            services: network.services.clone(),
+            saved: shared.saved_services.load(),
+            host_ports: network.host_ports.clone(),
+            node: network.local_node.clone(),
+            health: shared.proxy_health.clone(),
+            check: shared.check("proxy", KERNEL_FIX),
+            agent: network.agent.clone(),
+        };
+        async move { proxy::run(ProxyConfig::of(&config).await, inputs).await }
     };
-    Ok(proxy::run(ProxyConfig::of(&network.config).await, inputs).await?)
+    Ok(shared.service_cidrs.follow(run).await?)
 }
 
 async fn healthz(shared: Arc<Shared>) -> TaskResult {

@@ -312,8 +312,8 @@ fn turned_off_it_keeps_host_ports_alone() {
         node.host_ports = host_ports(Protocol::Tcp, 2);
         node.serve(web(), Value::Null, &[1]);
         for (config, kernel) in &mut node.kernels {
-            (config.mode, config.services, config.service_cidr) =
-                (ProxyMode::Nftables, false, None);
+            (config.mode, config.services, config.service_cidrs) =
+                (ProxyMode::Nftables, false, Vec::new());
             *kernel = Kernel::new(config.clone());
         }
         node.sync("web");

@@ -49,11 +49,10 @@ pub(super) fn sets(family: IpFamily) -> Ruleset {
 /// Where packets to Services get their endpoints.
 fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, pods) = (config.family().nft(), config.cluster_cidr);
+    // From outside to a cluster IP: the response must come back through this node.
+    let masquerade = |cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade");
+    let masqueraded = config.service_cidrs.iter().map(masquerade);
     let services = [
-        // From outside to a cluster IP: the response must come back through this node.
-        config
-            .service_cidr
-            .map(|cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade")),
         Some(format!(
             "{ip} daddr . meta l4proto . th dport vmap @service-ips"
         )),
@@ -67,7 +66,10 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
         Some("fib daddr type local meta l4proto . th dport vmap @service-node-ports".to_owned()),
         Some("fib daddr type local meta l4proto . th dport vmap @host-ports".to_owned()),
     ];
-    set.fixed_chain("services", services.into_iter().flatten().collect());
+    set.fixed_chain(
+        "services",
+        masqueraded.chain(services.into_iter().flatten()).collect(),
+    );
     for (hook, priority) in [("prerouting", "dstnat"), ("output", "-100")] {
         let specification = format!("type nat hook {hook} priority {priority}; policy accept;");
         set.hook(
@@ -125,11 +127,15 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
         config
             .cluster_dns
             .map(|dns| format!("{ip} daddr {dns} return")),
-        config
-            .service_cidr
-            .map(|cidr| format!("{ip} daddr {cidr} goto refuse")),
     ];
-    set.fixed_chain("no-endpoints", refused.into_iter().flatten().collect());
+    let unallocated = config
+        .service_cidrs
+        .iter()
+        .map(|cidr| format!("{ip} daddr {cidr} goto refuse"));
+    set.fixed_chain(
+        "no-endpoints",
+        refused.into_iter().flatten().chain(unallocated).collect(),
+    );
     for hook in ["input", "forward", "output"] {
         let specification = format!("type filter hook {hook} priority filter; policy accept;");
         let jump = rules(["ct state new jump no-endpoints".to_owned()]);

@@ -1,0 +1,168 @@
+//! The ranges of Services' addresses: those of `--service-cidr`, and those of the cluster's further ServiceCIDR objects (KEP-1880).
+//!
+//! The further ones are kept on disk. A node that may not list them goes on with the ranges that it knows.
+//!
+//! Upstream: `ServiceCIDRConfig` in `pkg/proxy/config/config.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use ipnet::IpNet;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
+use kube::ResourceExt;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{self, Event, watcher};
+use node_io::WatchBackoff;
+use tokio::sync::watch;
+
+use crate::checkpoint::Checkpoint;
+use crate::config::Config;
+
+pub(crate) struct ServiceCidrs {
+    config: Config,
+    checkpoint: Checkpoint,
+    ranges: watch::Sender<Vec<IpNet>>,
+}
+
+impl ServiceCidrs {
+    pub(crate) fn load(config: &Config) -> ServiceCidrs {
+        let checkpoint = Checkpoint::new(&config.agent_dir, "service-cidrs.json");
+        let saved: Vec<String> = checkpoint.load().unwrap_or_default();
+        ServiceCidrs {
+            ranges: watch::Sender::new(served(config, &saved)),
+            config: config.clone(),
+            checkpoint,
+        }
+    }
+
+    /// Runs `work` with the configuration that has all ranges, and starts it again whenever they change.
+    pub(crate) async fn follow<F: Future>(&self, work: impl Fn(Config) -> F) -> F::Output {
+        let mut ranges = self.ranges.subscribe();
+        loop {
+            let config = Config {
+                service_cidrs: ranges.borrow_and_update().clone(),
+                ..self.config.clone()
+            };
+            tokio::select! {
+                output = work(config) => return output,
+                Ok(()) = ranges.changed() => {}
+            }
+        }
+    }
+
+    /// Lists and watches, for ever.
+    pub(crate) async fn watch(&self, client: kube::Client) {
+        let events = watcher(
+            kube::Api::<ServiceCIDR>::all(client),
+            watcher::Config::default(),
+        );
+        let mut events = std::pin::pin!(events.backoff(WatchBackoff::default()));
+        let (mut objects, mut is_failing) = (BTreeMap::new(), false);
+        while let Some(event) = events.next().await {
+            let is_whole = matches!(
+                event,
+                Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_))
+            );
+            match event {
+                Ok(Event::Init) => objects.clear(),
+                Ok(Event::InitApply(object) | Event::Apply(object)) => {
+                    let name = object.name_any();
+                    objects.insert(name, object.spec.and_then(|spec| spec.cidrs));
+                }
+                Ok(Event::Delete(object)) => drop(objects.remove(&object.name_any())),
+                Ok(Event::InitDone) => {}
+                Err(_) if is_failing => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to watch ServiceCIDRs; retrying");
+                    is_failing = true;
+                }
+            }
+            if is_whole {
+                is_failing = false;
+                let texts: Vec<String> = objects.values().flatten().flatten().cloned().collect();
+                self.set(texts).await;
+            }
+        }
+    }
+
+    async fn set(&self, texts: Vec<String>) {
+        let ranges = served(&self.config, &texts);
+        if *self.ranges.borrow() == ranges {
+            return;
+        }
+        tracing::info!(?ranges, "the ranges of Services changed");
+        self.ranges.send_replace(ranges);
+        let checkpoint = self.checkpoint.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || checkpoint.save(&texts)).await {
+            tracing::warn!(%error, "failed to save the ServiceCIDRs");
+        }
+    }
+}
+
+/// The configured ranges first. A node rejects what it cannot translate in these ranges, so one that includes the node or its pods
+/// is left out: the node would not even hear of its deletion.
+fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {
+    let further: BTreeSet<IpNet> = texts.iter().filter_map(|text| text.parse().ok()).collect();
+    let mut ranges = config.service_cidrs.clone();
+    for range in further.iter().map(IpNet::trunc) {
+        let overlaps = |other: &IpNet| other.contains(&range) || range.contains(other);
+        if config.node_ips.iter().any(|ip| range.contains(ip))
+            || config.cluster_cidrs.iter().any(overlaps)
+        {
+            tracing::warn!(%range, "ignoring a ServiceCIDR that includes addresses of this node or of pods");
+        } else if !ranges.iter().any(|known| known.contains(&range)) {
+            ranges.push(range);
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn config(agent_dir: &std::path::Path) -> Config {
+        Config {
+            agent_dir: agent_dir.into(),
+            node_ips: vec![[192, 0, 2, 2].into()],
+            cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()],
+            service_cidrs: vec!["10.43.0.0/16".parse().unwrap()],
+            ..Config::default()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn harmless_ranges_are_served_also_after_a_restart_without_permission() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = config(directory.path());
+        let texts = [
+            "10.43.0.0/16",
+            "10.43.1.0/24",
+            "10.44.0.0/24",
+            "192.0.2.0/24",
+            "10.42.9.0/24",
+        ];
+        ServiceCidrs::load(&config)
+            .set(texts.map(String::from).into())
+            .await;
+
+        let restarted = ServiceCidrs::load(&config);
+        let forbidden = tower::service_fn(|_| async {
+            http::Response::builder()
+                .status(403)
+                .body(kube::client::Body::empty())
+        });
+        let watching = restarted.watch(kube::Client::new(forbidden, "default"));
+        assert!(
+            tokio::time::timeout(Duration::from_secs(60), watching)
+                .await
+                .is_err()
+        );
+        let ranges = restarted
+            .follow(|config| async move { config.service_cidrs })
+            .await;
+        assert_eq!(format!("{ranges:?}"), "[10.43.0.0/16, 10.44.0.0/24]");
+    }
+}

@@ -1,0 +1,48 @@
+//! Nodes serve a further ServiceCIDR as they serve the first one. Needs root.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Machine, Network, WEB, contains, eventually, ready_nodes, run};
+
+/// What a busy machine may take for one step.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const FURTHER: &str = "
+apiVersion: networking.k8s.io/v1
+kind: ServiceCIDR
+metadata: {name: further}
+spec: {cidrs: [10.44.0.0/24]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: further}
+spec: {clusterIP: 10.44.0.80, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+";
+
+#[test]
+fn a_further_range_is_routed_and_masqueraded_until_it_is_deleted() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
+    let kubectl = master.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    let sh = |script: &str| run(master.host.command("sh").args(["-ec", script]), "")?.ok();
+    kubectl.run_with("apply -f -", WEB)?;
+    eventually("the range is served", TIMEOUT, || {
+        kubectl.run_with("apply -f -", FURTHER)?;
+        contains(&sh("ip route get 10.44.0.80")?, "dev xebec0 src 10.42.0.1")?;
+        contains(
+            &sh("nft list chain ip xebec services")?,
+            "daddr 10.44.0.0/24 jump mark-masquerade",
+        )?;
+        contains(
+            &sh("curl -sS --noproxy '*' -m 2 http://10.44.0.80")?,
+            "on master",
+        )
+    })?;
+    kubectl.run("delete service/further servicecidr/further --wait=false")?;
+    eventually("the range is gone", TIMEOUT, || {
+        let left = sh("ip route; nft list table ip xebec")?;
+        ensure!(!left.contains("10.44.0."), "{left}");
+        Ok(())
+    })
+}
