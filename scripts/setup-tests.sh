@@ -76,6 +76,17 @@ if [ ! -x "$folder/promtool" ]; then
     rm -rf --one-file-system "$unpacked"
 fi
 
+# Debian 12's ufw, likewise only unpacked: a test turns it on in a network namespace, with a configuration of its own.
+folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/ufw"
+if [ ! -x "$folder/usr/sbin/ufw" ]; then
+    echo "==> Unpacking ufw"
+    unpacked=$(mktemp -d)
+    mmdebstrap --quiet --mode=chrootless --variant=extract --keyring=$DEBIAN_KEYS --include=ufw bookworm "$unpacked"
+    mkdir -p "$folder"
+    (cd "$unpacked" && cp -a --parents etc/ufw etc/default/ufw lib/ufw usr/share/ufw usr/lib/python3/dist-packages/ufw usr/sbin/ufw "$folder")
+    rm -rf --one-file-system "$unpacked"
+fi
+
 # etcd 3.5, from PyPI.
 etcd_version=3.5.1
 folder="${XDG_CACHE_HOME:-$HOME/.cache}/xebec/etcd-$etcd_version"

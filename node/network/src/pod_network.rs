@@ -4,6 +4,7 @@
 //!
 //! Upstream: `pkg/kubelet/kubelet_network_linux.go`; the rest is a CNI provider's work, such as flannel's.
 
+mod api_probe;
 mod bridge;
 mod cleanup;
 mod cni;
@@ -21,6 +22,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub(crate) use crate::config::BRIDGE;
+pub(crate) use api_probe::run as probe_api;
 pub(crate) use cleanup::remove;
 pub(crate) use firewall::add_iptables_hint;
 use ipnet::IpNet;
@@ -40,7 +42,7 @@ pub struct NetworkConfig {
     pub pod_cidrs: Vec<IpNet>,
     /// The addresses of all pods: traffic inside is never masqueraded.
     pub cluster_cidrs: Vec<IpNet>,
-    /// The addresses of Services.
+    /// The addresses of Services: the ranges of `--service-cidr`, and then those of further ServiceCIDRs.
     pub service_cidrs: Vec<IpNet>,
     /// The addresses of the cluster DNS.
     pub cluster_dns: Vec<IpAddr>,

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::agent::NodeAgent;
+use crate::agent::{NodeAgent, reference};
 use crate::checkpoint::Checkpoint;
 use crate::config::Config;
 use crate::error::NetworkError;
@@ -26,6 +26,7 @@ use crate::policy::PolicyGate;
 use crate::proxy::{self, Health, HostPort, Saved};
 use crate::report::POLL_PERIOD;
 use crate::routes::{Balancing, Nodes, Published};
+use crate::service_cidrs::ServiceCidrs;
 use crate::services::ServiceCache;
 
 const TASK_FIX: &str = "it restarts automatically; if this lasts, see the agent's log";
@@ -73,6 +74,7 @@ struct Shared {
     balancing: watch::Sender<Balancing>,
     saved_nodes: Checkpoint,
     saved_services: Checkpoint,
+    service_cidrs: ServiceCidrs,
     proxy_health: Health,
     stop: CancellationToken,
 }
@@ -90,6 +92,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
         }),
         saved_nodes: Checkpoint::new(&config.agent_dir, "nodes.json"),
         saved_services: Checkpoint::new(&config.agent_dir, crate::services::CHECKPOINT),
+        service_cidrs: ServiceCidrs::load(&config),
         proxy_health: Health::new(),
         stop: stop.clone(),
     });
@@ -100,7 +103,9 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
     dns::start(tasks, shared);
     service_proxy::start(tasks, shared);
     if config.load_balancer {
-        supervise(tasks, shared, "announce-task", Shared::announce);
+        // It is not dropped at `stop`, but leaves its addresses to the kernel.
+        let (shared, check) = (shared.clone(), shared.check("announce-task", TASK_FIX));
+        tasks.spawn(check.supervise(stop.clone(), move || shared.clone().announce()));
     }
     policy::start(tasks, shared);
     // It is not dropped at `stop`, but saves a last time.
@@ -113,6 +118,7 @@ pub async fn cleanup(
     agent_dir: &std::path::Path,
     cluster_dns: &[IpAddr],
 ) -> Result<(), NetworkError> {
+    crate::announce::take_parked(&crate::announce::parked_checkpoint(agent_dir)).await;
     crate::policy::remove_rules().await?;
     proxy::remove_rules().await;
     pod_network::remove(agent_dir, cluster_dns).await
@@ -139,10 +145,11 @@ impl Shared {
     }
 
     async fn watch_services(self: Arc<Self>) -> TaskResult {
-        self.network
-            .services
-            .watch(self.network.client.clone())
-            .await;
+        let client = &self.network.client;
+        tokio::join!(
+            self.network.services.watch(client.clone()),
+            self.service_cidrs.watch(client.clone()),
+        );
         Ok(())
     }
 
@@ -191,13 +198,30 @@ impl Shared {
         if !config.pod_network || node.pod_cidrs.is_empty() {
             return Ok(pod_network::run_without_bridge(config, &check).await?);
         }
-        let network = NetworkConfig::new(config, node.pod_cidrs.clone());
-        Ok(pod_network::run(
-            &network,
-            &|observed| crate::routes::pod_mtu(config, observed),
-            &check,
-        )
-        .await?)
+        let check = &check;
+        let run = |config: Config| async move {
+            let network = NetworkConfig::new(&config, node.pod_cidrs.clone());
+            let mtu = |observed: &_| crate::routes::pod_mtu(&config, observed);
+            tokio::select! {
+                ended = pod_network::run(&network, &mtu, check) => ended,
+                () = self.probe_api(&network) => Ok(()),
+            }
+        };
+        Ok(self.service_cidrs.follow(run).await?)
+    }
+
+    /// Never returns.
+    async fn probe_api(&self, network: &NetworkConfig) {
+        let name = &self.network.config.node_name;
+        let warn = |message| {
+            // As in the kubelet's Events, the name stands for the uid.
+            let mut node = reference("Node", "", name, name);
+            node.namespace = None;
+            self.network
+                .agent
+                .record_warning(node, "PodsCannotReachAPI", message);
+        };
+        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), warn).await;
     }
 
     /// A runtime that makes the pods' network itself needs the podCIDR. While it is down, the check `runtime` says so.

@@ -3,7 +3,9 @@
 mod addresses;
 mod dns;
 mod families;
+mod firewall;
 mod hosts;
 mod own;
 mod pod_ips;
 mod policies;
+mod service_cidrs;

@@ -12,7 +12,7 @@ use rtnetlink::{Error, Handle, LinkBridge, LinkBridgePort, LinkUnspec, RouteMess
 
 use super::dns_addresses::LOOPBACK;
 use super::plan::Plan;
-use super::{BRIDGE, cni, sysctls};
+use super::{BRIDGE, api_probe, cni, sysctls};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
 use crate::kernel::netlink::{Address, Link, Observed, step};
@@ -38,6 +38,7 @@ enum Repair {
     RemoveAddress(Address),
     AddAddress(Address),
     Route { to: IpNet, source: IpAddr },
+    RemoveRoute(IpNet),
     Attach(u32),
     Hairpin(u32),
 }
@@ -52,6 +53,7 @@ impl Repair {
             Repair::RemoveAddress(old) => format!("remove {} from {BRIDGE}", old.address),
             Repair::AddAddress(new) => format!("add {} to {BRIDGE}", new.address),
             Repair::Route { to, .. } => format!("route {to} to {BRIDGE}"),
+            Repair::RemoveRoute(to) => format!("remove the route to {to} from {BRIDGE}"),
             Repair::Attach(index) => format!("attach {} to {BRIDGE}", name(index)),
             Repair::Hairpin(index) => format!("turn on hairpin mode for {}", name(index)),
         }
@@ -124,7 +126,7 @@ fn repairs(
     recorded: &BTreeSet<String>,
 ) -> Vec<Repair> {
     let is_port = |link: &&Link| match link.bridge {
-        Some(index) => index == bridge.index,
+        Some(index) => index == bridge.index && link.name != api_probe::DEVICE,
         None => link.name.starts_with(POD_DEVICE) && recorded.contains(&link.name),
     };
     let ports: Vec<&Link> = observed.links.iter().filter(is_port).collect();
@@ -152,8 +154,11 @@ fn repairs(
     repairs.extend(missing.copied().map(Repair::AddAddress));
 
     for subnet in &plan.subnets {
-        // The second makes Services reachable from a host without a default route, from an address that pods can answer to.
-        for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidr) {
+        // The others make Services reachable from a host without a default route, from an address that pods can answer to.
+        for to in [subnet.pod_cidr]
+            .into_iter()
+            .chain(subnet.service_cidrs.iter().copied())
+        {
             let mut routes = observed.routes.iter();
             if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
                 let source = subnet.gateway;
@@ -161,6 +166,18 @@ fn repairs(
             }
         }
     }
+    let is_wanted = |to: &IpNet| {
+        let mut subnets = plan.subnets.iter();
+        subnets.any(|subnet| subnet.pod_cidr == *to || subnet.service_cidrs.contains(to))
+    };
+    // `ip route add` and the kernel mark theirs with other protocols.
+    let own = observed.routes.iter().filter(|route| {
+        route.device == Some(bridge.index)
+            && route.protocol == RouteProtocol::Static
+            && route.via.is_none()
+    });
+    let stale = own.map(|route| route.to).filter(|to| !is_wanted(to));
+    repairs.extend(stale.map(Repair::RemoveRoute));
     for port in ports {
         repairs.extend(port.bridge.is_none().then_some(Repair::Attach(port.index)));
         repairs.extend((!port.hairpin).then_some(Repair::Hairpin(port.index)));
@@ -181,6 +198,18 @@ async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Re
         }
         Repair::RemoveAddress(address) => return address.remove(handle).await,
         Repair::AddAddress(address) => return address.add(handle).await,
+        Repair::RemoveRoute(to) => {
+            let route = RouteMessageBuilder::<IpAddr>::new()
+                .destination_prefix(to.network(), to.prefix_len());
+            let route = route
+                .map_err(|_| Error::RequestFailed)?
+                .output_interface(bridge);
+            return handle
+                .route()
+                .del(route.scope(RouteScope::NoWhere).build())
+                .execute()
+                .await;
+        }
         Repair::Route { to, source } => {
             let route = route(to, source, bridge).ok_or(Error::RequestFailed)?;
             return handle.route().add(route).replace().execute().await;
@@ -249,6 +278,10 @@ mod tests {
         assert_eq!(found(1500, &observed), []);
         assert_eq!(found(1400, &observed), [Repair::Mtu(1400)]);
         assert_eq!(found(9000, &observed), [], "a running pod has less");
+        observed.routes.push(route("10.44.0.0/24"));
+        let gone = Repair::RemoveRoute(route("10.44.0.0/24").to);
+        assert_eq!(found(1500, &observed), [gone], "a ServiceCIDR was deleted");
+        observed.routes.pop();
         observed.links[0] = link(3, "veth1", None);
         assert_eq!(
             found(1500, &observed),

@@ -3,11 +3,13 @@
 //! It must not know the kernel's state.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use super::plan::Plan;
+use super::plan::{Plan, nth_address};
 use super::{BRIDGE, cni_conf_dir};
 use crate::error::NetworkError;
 use crate::family::IpFamily;
@@ -16,6 +18,12 @@ use crate::family::IpFamily;
 const FILE_NAME: &str = "10-xebec.conflist";
 /// The network's name: host-local keeps its leases under it.
 const NETWORK_NAME: &str = "xebec";
+/// host-local's directory, in the agent's.
+const IPAM_DIR: &str = "cni";
+/// So many pods can start before host-local hands out the [`spare_address`].
+const SPARE_MARGIN: usize = 8;
+/// How many addresses of a large range are looked at.
+const SPARE_SEARCH_BITS: u8 = 10;
 
 /// The configuration without chained plugins. Host ports and masquerade are not CNI's business here: the node has its own rules.
 fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
@@ -40,7 +48,7 @@ fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
             "mtu": mtu,
             "ipam": {
                 "type": "host-local",
-                "dataDir": agent_dir.join("cni"),
+                "dataDir": agent_dir.join(IPAM_DIR),
                 "ranges": ranges.collect::<Value>(),
                 "routes": routes.collect::<Value>(),
             },
@@ -95,4 +103,43 @@ pub(super) fn recorded_devices(results: &Path) -> BTreeSet<String> {
         Some(names.collect::<Vec<_>>())
     });
     names.flatten().collect()
+}
+
+/// The free address that host-local would hand out last, as it goes round the range; none if the range is nearly full. `index` is
+/// the position of the range among the node's podCIDRs.
+pub(super) fn spare_address(agent_dir: &Path, index: usize, cidr: IpNet) -> Option<IpAddr> {
+    let leases = agent_dir.join(IPAM_DIR).join(NETWORK_NAME);
+    let bits = (cidr.max_prefix_len() - cidr.prefix_len()).min(SPARE_SEARCH_BITS);
+    let mut order: Vec<IpAddr> = (2..(1 << bits) - 1).map(|n| nth_address(cidr, n)).collect();
+    let last = std::fs::read_to_string(leases.join(format!("last_reserved_ip.{index}")));
+    let last: Option<IpAddr> = last.ok().and_then(|text| text.trim().parse().ok());
+    let position = order.iter().position(|address| Some(*address) == last);
+    order.rotate_left(position.unwrap_or(0));
+    let is_free =
+        |address: &IpAddr| Some(*address) != last && !leases.join(address.to_string()).exists();
+    let mut free = order.into_iter().rev().filter(is_free);
+    free.next().filter(|_| free.nth(SPARE_MARGIN).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_spare_address_is_free_and_far_from_the_next_pod() {
+        let directory = tempfile::tempdir().unwrap();
+        let leases = directory.path().join("cni/xebec");
+        std::fs::create_dir_all(&leases).unwrap();
+        let spare = || {
+            let found = spare_address(directory.path(), 0, "10.42.0.0/24".parse().unwrap());
+            found.map(|address| address.to_string())
+        };
+        let lease = |last: u8| std::fs::write(leases.join(format!("10.42.0.{last}")), "").unwrap();
+        assert_eq!(spare().unwrap(), "10.42.0.254");
+        std::fs::write(leases.join("last_reserved_ip.0"), "10.42.0.253").unwrap();
+        (251..=253).for_each(lease);
+        assert_eq!(spare().unwrap(), "10.42.0.250");
+        (2..=245).for_each(lease);
+        assert_eq!(spare(), None);
+    }
 }

@@ -39,7 +39,9 @@ fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
     let dns = subnet
         .cluster_dns
         .map(|dns| format!("-s {pods} -d {} -j ACCEPT", IpNet::from(dns)));
-    let mut input = Vec::from_iter(dns);
+    // What a pod sends to its own node is not masqueraded, so rules that admit the cluster's machines do not match it.
+    let mut input = vec![format!("-s {pods} -i {BRIDGE} -j ACCEPT")];
+    input.extend(dns);
     // Nodes probe each other between their bridges' addresses.
     input.push(format!(
         "-s {pods} -d {pods} -p udp -m udp --dport {PROBE_PORT} -j ACCEPT"

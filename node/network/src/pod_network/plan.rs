@@ -23,7 +23,7 @@ pub(super) struct Subnet {
     pub(super) family: IpFamily,
     pub(super) pod_cidr: IpNet,
     pub(super) cluster_cidr: IpNet,
-    pub(super) service_cidr: Option<IpNet>,
+    pub(super) service_cidrs: Vec<IpNet>,
     /// Where the node itself serves DNS.
     pub(super) cluster_dns: Option<IpAddr>,
     /// The bridge's address: the pods' gateway.
@@ -70,10 +70,6 @@ impl Subnet {
         if pod_cidr.prefix_len() + 2 > pod_cidr.max_prefix_len() {
             return Err(NetworkError::TooSmall(pod_cidr));
         }
-        let gateway = match pod_cidr.network() {
-            IpAddr::V4(network) => IpAddr::V4((network.to_bits() + 1).into()),
-            IpAddr::V6(network) => IpAddr::V6((network.to_bits() + 1).into()),
-        };
         Ok(Subnet {
             family,
             pod_cidr,
@@ -82,10 +78,17 @@ impl Subnet {
                 .cidr(&config.cluster_cidrs)
                 .unwrap_or(pod_cidr)
                 .trunc(),
-            service_cidr: family.cidr(&config.service_cidrs).map(|cidr| cidr.trunc()),
+            service_cidrs: family.cidrs(&config.service_cidrs),
             cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
-            gateway,
+            gateway: nth_address(pod_cidr, 1),
         })
+    }
+}
+
+pub(super) fn nth_address(cidr: IpNet, offset: u32) -> IpAddr {
+    match cidr.network() {
+        IpAddr::V4(network) => IpAddr::V4(network.to_bits().wrapping_add(offset).into()),
+        IpAddr::V6(network) => IpAddr::V6(network.to_bits().wrapping_add(offset.into()).into()),
     }
 }
 

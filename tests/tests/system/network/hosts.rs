@@ -63,7 +63,7 @@ const NAMED: [(&str, &str, &str); 4] = [
         "nft 'table inet host { chain c { type filter hook forward priority 0; policy drop; }; }'",
     ),
     (
-        "iptables -I INPUT -p udp --dport 8472 -j ACCEPT",
+        ".0/24 -p udp --dport 8472 -j ACCEPT",
         "",
         "iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -p tcp -j ACCEPT; iptables -A INPUT -j REJECT",
     ),

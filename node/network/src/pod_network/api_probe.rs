@@ -1,0 +1,226 @@
+//! The check `api-from-pods`: connects to the Service `kubernetes` as a pod does, from a network namespace on the bridge.
+//!
+//! Rules can be read wrongly, and a firewall drops packets without a trace; a real connection shows both. The check fails only while
+//! the node itself can connect, since other checks name a master that is down or a proxy without rules.
+
+use std::fs::File;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use health::Check;
+use ipnet::IpNet;
+use nix::sched::{CloneFlags, setns, unshare};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::plan::{Plan, Subnet, nth_address};
+use super::{BRIDGE, NetworkConfig, cni};
+use crate::error::NetworkError;
+use crate::family::IpFamily;
+use crate::kernel::netlink::{Address, Observed, connect, step};
+
+/// The host's end of the link. It goes with the namespace, and so with the agent's process.
+pub(super) const DEVICE: &str = "xebec-probe";
+const INNER_DEVICE: &str = "eth0";
+const HTTPS_PORT: u16 = 443;
+const PERIOD: Duration = Duration::from_secs(20);
+/// The pause before the first probe, and after one that failed.
+const RETRY: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A single probe may go to a master that has just died.
+const FAILURE_THRESHOLD: u32 = 5;
+
+/// Runs for ever. `on_failure` gets the cause and the fix when the check begins to fail.
+pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl Fn(String)) {
+    check.pass();
+    let Some((index, subnet, target)) = target(config) else {
+        return std::future::pending().await;
+    };
+    let (mut sandbox, mut failures, mut pause) = (None, 0_u32, RETRY);
+    loop {
+        sleep(pause).await;
+        pause = PERIOD;
+        let Some(source) = cni::spare_address(&config.agent_dir, index, subnet.pod_cidr) else {
+            check.pass();
+            continue;
+        };
+        match probe(&mut sandbox, &subnet, source, target).await {
+            Ok(Err(error)) if succeeds(TcpStream::connect(target)).await.is_ok() => {
+                (failures, pause) = (failures.saturating_add(1), RETRY);
+                if failures >= FAILURE_THRESHOLD {
+                    let cause = format!(
+                        "pods cannot connect to the Service kubernetes at {target}, although the node can: {error}"
+                    );
+                    let fix = format!(
+                        "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands",
+                        subnet.cluster_cidr
+                    );
+                    check.fail_with_fix(&cause, &fix);
+                    if failures == FAILURE_THRESHOLD {
+                        on_failure(format!("{cause}. Fix: {fix}"));
+                    }
+                }
+            }
+            outcome => {
+                if let Err(error) = outcome {
+                    tracing::debug!(%error, "failed to set up the probe of the pod network");
+                    sandbox = None;
+                }
+                failures = 0;
+                check.pass();
+            }
+        }
+    }
+}
+
+/// The Service `kubernetes` has the first address of the first range. The index is that of its family among the podCIDRs.
+fn target(config: &NetworkConfig) -> Option<(usize, Subnet, SocketAddr)> {
+    let address = nth_address(*config.service_cidrs.first()?, 1);
+    let mut subnets = Plan::new(config).ok()?.subnets.into_iter().enumerate();
+    let (index, subnet) = subnets.find(|(_, subnet)| subnet.family == IpFamily::of(address))?;
+    Some((index, subnet, SocketAddr::new(address, HTTPS_PORT)))
+}
+
+async fn succeeds(connecting: impl Future<Output = io::Result<TcpStream>>) -> io::Result<()> {
+    let outcome = timeout(CONNECT_TIMEOUT, connecting).await;
+    outcome.map_err(|_| io::ErrorKind::TimedOut)?.map(drop)
+}
+
+/// The outer error says that nothing was sent.
+async fn probe(
+    sandbox: &mut Option<Sandbox>,
+    subnet: &Subnet,
+    source: IpAddr,
+    target: SocketAddr,
+) -> Result<io::Result<()>, NetworkError> {
+    let sandbox = match sandbox {
+        Some(sandbox) => sandbox,
+        None => sandbox.insert(Sandbox::new().await?),
+    };
+    sandbox.attach().await?;
+    let address = Address {
+        device: sandbox.device,
+        address: IpNet::new_assert(source, subnet.pod_cidr.prefix_len()),
+    };
+    let (inner, action) = (&sandbox.inner, "configure the probe of the pod network");
+    address.add(inner).await.map_err(step(action))?;
+    let route = match subnet.gateway {
+        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new()
+            .gateway(gateway)
+            .build(),
+        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new()
+            .gateway(gateway)
+            .build(),
+    };
+    let routed = inner.route().add(route).replace().execute().await;
+    routed.map_err(step(action))?;
+    let socket = inside(&sandbox.namespace, || match target {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    })?;
+    let outcome = succeeds(socket.map_err(namespace_error)?.connect(target)).await;
+    // The connection has to be closed while the address is still there.
+    sleep(Duration::from_millis(200)).await;
+    address.remove(inner).await.map_err(step(action))?;
+    Ok(outcome)
+}
+
+/// A network namespace with a link to the host. It has an address only during a probe.
+struct Sandbox {
+    namespace: File,
+    host: Handle,
+    inner: Handle,
+    /// The index of [`INNER_DEVICE`].
+    device: u32,
+}
+
+impl Sandbox {
+    async fn new() -> Result<Sandbox, NetworkError> {
+        let (host, action) = (connect()?, "create the probe of the pod network");
+        let observed = Observed::read(&host).await?;
+        let missing = || step(action)(rtnetlink::Error::RequestFailed);
+        let mtu = observed.named(BRIDGE).ok_or_else(missing)?.mtu;
+        if let Some(former) = observed.named(DEVICE) {
+            // Its namespace is on its way out.
+            let _ = host.link().del(former.index).execute().await;
+        }
+        let namespace = on_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            File::open("/proc/thread-self/ns/net")
+        })?;
+        let peer = LinkUnspec::new_with_name(INNER_DEVICE).setns_by_fd(namespace.as_raw_fd());
+        let peer = InfoData::Veth(InfoVeth::Peer(peer.mtu(mtu).build()));
+        let link = LinkVeth::new(DEVICE, INNER_DEVICE)
+            .set_info_data(peer)
+            .mtu(mtu);
+        host.link()
+            .add(link.build())
+            .execute()
+            .await
+            .map_err(step(action))?;
+        let inner = inside(&namespace, connect)??;
+        let observed = Observed::read(&inner).await?;
+        let device = observed.named(INNER_DEVICE).ok_or_else(missing)?.index;
+        let up = LinkUnspec::new_with_index(device).up().build();
+        inner.link().set(up).execute().await.map_err(step(action))?;
+        Ok(Sandbox {
+            namespace,
+            host,
+            inner,
+            device,
+        })
+    }
+
+    /// Also after somebody has replaced the bridge.
+    async fn attach(&self) -> Result<(), NetworkError> {
+        let action = "attach the probe of the pod network";
+        let observed = Observed::read(&self.host).await?;
+        let links = observed.named(DEVICE).zip(observed.named(BRIDGE));
+        let (own, bridge) = links.ok_or_else(|| step(action)(rtnetlink::Error::RequestFailed))?;
+        if own.up && own.bridge == Some(bridge.index) {
+            return Ok(());
+        }
+        let change = LinkUnspec::new_with_index(own.index)
+            .controller(bridge.index)
+            .up();
+        self.host
+            .link()
+            .set(change.build())
+            .execute()
+            .await
+            .map_err(step(action))
+    }
+}
+
+/// Sockets stay in the namespace in which they were opened.
+fn inside<T: Send>(namespace: &File, open: impl FnOnce() -> T + Send) -> Result<T, NetworkError> {
+    let runtime = tokio::runtime::Handle::current();
+    on_thread(|| {
+        let _runtime = runtime.enter();
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        Ok(open())
+    })
+}
+
+/// On a thread that ends afterwards, so that no other work ever runs in the namespace.
+fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, NetworkError> {
+    let outcome = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, work)?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    });
+    outcome.map_err(namespace_error)
+}
+
+fn namespace_error(source: io::Error) -> NetworkError {
+    NetworkError::File {
+        action: "cannot use",
+        path: "network namespace".into(),
+        source,
+    }
+}
