@@ -2,6 +2,9 @@
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/datadir`.
 
+#[cfg(test)]
+mod tests;
+
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -135,6 +138,8 @@ impl DataDir {
             Some(identity) => identity,
             None => {
                 let identity = new_identity();
+                // First, so that an identity without a log always means that the log is lost.
+                crate::log::create_empty(&path.join(LOG)).map_err(failed)?;
                 write_identity(path, &identity).map_err(failed)?;
                 identity
             }
@@ -148,7 +153,6 @@ impl DataDir {
                 expected,
             });
         }
-        sweep(path, &identity).map_err(failed)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
@@ -163,6 +167,15 @@ impl DataDir {
             return Ok(None);
         }
         Self::open(path, None, || unreachable!("the identity is there")).map(Some)
+    }
+
+    /// Removes what was replaced, or did not come to replace anything. Only for data that is verified.
+    pub fn sweep(&self) -> Result<(), OpenError> {
+        let identity = *self.current.lock();
+        sweep(&self.path, &identity).map_err(|source| OpenError::DataDir {
+            path: self.path.clone(),
+            source,
+        })
     }
 
     /// Whether a member's data is in `path`.
@@ -334,7 +347,6 @@ fn absent(path: PathBuf) -> io::Result<PathBuf> {
     }
 }
 
-/// Removes what was replaced, or did not come to replace anything.
 fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
     absent(path.join(SNAPSHOTS))?;
     for entry in fs::read_dir(path)? {
@@ -401,7 +413,7 @@ fn parts(path: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let is = |part| parse_generation(&name, part).is_some();
-        if is(LOG) || is(STATE) {
+        if (is(LOG) && !crate::log::is_unused(&path.join(&name))) || is(STATE) {
             return Ok(Some(name));
         }
     }
@@ -482,77 +494,4 @@ fn write_json(path: &Path, to: &Path, content: &impl Serialize) -> io::Result<()
     file.sync_all()?;
     fs::rename(&new, to)?;
     File::open(to.parent().unwrap_or(path))?.sync_all()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn open(path: &Path, expected: Option<u64>) -> Result<DataDir, String> {
-        DataDir::open(path, expected, || (7, 8)).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn what_was_replaced_goes_and_what_was_not_adopted_too() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path();
-        let make = |name: &str| fs::create_dir(path.join(name)).unwrap();
-        let first = open(path, None).unwrap();
-        make("log");
-        make("state");
-        assert_eq!(first.state(), path.join("state"));
-        assert_eq!(first.next_state().unwrap(), path.join("state.1"));
-        make("state.1");
-        drop(first);
-        let again = open(path, None).unwrap();
-        assert!(!path.join("state.1").exists(), "it was never adopted");
-        make("state.1");
-        again.adopt_state().unwrap();
-        assert_eq!(again.state(), path.join("state.1"));
-        drop(again);
-        let third = open(path, None).unwrap();
-        assert_eq!(
-            (third.state(), path.join("state").exists()),
-            (path.join("state.1"), false)
-        );
-        make("state.2");
-        third.adopt_identity(Identity::new(70, 80)).unwrap();
-        let fourth = open(path, Some(70)).unwrap();
-        assert_eq!(fourth.identity.member_id, 80);
-        assert_eq!(
-            (fourth.state(), fourth.log()),
-            (path.join("state.2"), path.join("log.1"))
-        );
-        assert!(!path.join("log").exists());
-    }
-
-    #[test]
-    fn identity_is_kept_and_checked() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path();
-        let shown = path.display();
-        let first = open(path, None).unwrap();
-        assert_eq!(
-            open(path, None).unwrap_err(),
-            format!("the data directory {shown} is in use by another process")
-        );
-        drop(first);
-        assert_eq!(open(path, Some(7)).unwrap().identity.member_id, 8);
-        assert_eq!(
-            open(path, Some(9)).unwrap_err(),
-            format!("the data directory {shown} belongs to cluster 7, not 9")
-        );
-        fs::write(path.join(IDENTITY), r#"{"format":3,"new":"field"}"#).unwrap();
-        assert_eq!(
-            open(path, None).unwrap_err(),
-            format!("the data directory {shown} has format 3, this program reads format 2")
-        );
-        fs::write(path.join("photo.jpg"), "").unwrap();
-        assert_eq!(
-            open(path, None).unwrap_err(),
-            format!(
-                "the data directory {shown} does not belong to a store: it contains \"photo.jpg\""
-            )
-        );
-    }
 }

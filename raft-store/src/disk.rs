@@ -37,6 +37,9 @@ const RETRY: Duration = Duration::from_millis(200);
 /// RocksDB looks for space every 5 s: only then is it known whether what was released is enough.
 const RELEASE_EVERY: Duration = Duration::from_secs(6);
 
+/// For how long a lack of space is reported after it was last met. The leader repeats a snapshot far more often.
+const SHORTAGE_HOLDS: Duration = Duration::from_secs(30);
+
 /// The disk of one member, as it was last measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -77,6 +80,8 @@ pub struct Disk {
     closed: AtomicBool,
     /// When the write of the log began that is in progress.
     syncing_since: Mutex<Option<Instant>>,
+    /// The bytes that were lacking for the leader's state, and when.
+    shortage: Mutex<Option<(u64, Instant)>>,
 }
 
 struct DiskState {
@@ -130,7 +135,13 @@ impl Disk {
             waiting: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             syncing_since: Mutex::default(),
+            shortage: Mutex::default(),
         }
+    }
+
+    /// The free space with which a low disk recovers. It is above the threshold, so that the state does not go back and forth.
+    pub fn enough(&self) -> Amount {
+        Amount::new(self.threshold.bytes / 4 * 5, self.threshold.inodes / 4 * 5)
     }
 
     /// Measures the free space, and fills or shares the reserve; whether the disk is low.
@@ -150,8 +161,7 @@ impl Disk {
                 return was_low;
             }
         };
-        // With some distance between the bounds, so that it does not go back and forth.
-        let enough = Amount::new(self.threshold.bytes / 4 * 5, self.threshold.inodes / 4 * 5);
+        let enough = self.enough();
         let is_low =
             self.is_waiting() || !free.covers(if was_low { enough } else { self.threshold });
         if !is_low {
@@ -221,6 +231,34 @@ impl Disk {
         let needed = Amount::new(bytes, FOR_STATE.inodes);
         self.threshold.bytes == 0
             || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
+    }
+
+    /// [`Self::has_space_for`] the leader's state. A lack of space is logged, and shows in [`Self::missing_bytes`].
+    pub fn require_space(&self, bytes: u64) -> bool {
+        if self.has_space_for(bytes) {
+            *self.shortage.lock() = None;
+            return true;
+        }
+        let free = Amount::free(&self.path).map_or(0, |free| free.bytes);
+        let missing = bytes.saturating_sub(free).max(1);
+        if self.missing_bytes() == 0 {
+            tracing::error!(
+                path = %self.path.display(),
+                "this member waits for disk space to take the leader's state: free at least {} MiB more",
+                missing.div_ceil(1 << 20)
+            );
+        }
+        *self.shortage.lock() = Some((missing, Instant::now()));
+        false
+    }
+
+    /// What [`Self::require_space`] has lacked lately.
+    pub fn missing_bytes(&self) -> u64 {
+        let lately = self
+            .shortage
+            .lock()
+            .filter(|(_, at)| at.elapsed() < SHORTAGE_HOLDS);
+        lately.map_or(0, |(bytes, _)| bytes)
     }
 
     /// For this long, other programs get a little of the reserve whenever the disk is full.

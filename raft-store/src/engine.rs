@@ -6,6 +6,7 @@
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/storage/backend`.
 
 mod blobs;
+mod files;
 #[cfg(test)]
 mod full_disk_test;
 
@@ -22,8 +23,12 @@ use rocksdb::{
 };
 use self_cell::self_cell;
 
+use crate::damage::Damage;
 use crate::limits;
 use crate::mvcc::engine::{EngineError, Family, Read, Step, Visit, WriteSet};
+use crate::planted::{Bug, planted};
+pub use files::copy_database;
+use files::{failed, has_rows};
 
 /// The open database.
 pub struct Engine {
@@ -33,8 +38,8 @@ pub struct Engine {
     block_cache_bytes: usize,
     /// Held while blob files are collected, which changes an option.
     collecting: Mutex<()>,
-    /// The first read that failed a checksum.
-    damage: OnceLock<String>,
+    /// The first damage that a read or a write met.
+    damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
 }
@@ -67,18 +72,16 @@ self_cell!(
     }
 );
 
-fn failed(error: rocksdb::Error) -> EngineError {
-    EngineError::Io(error.to_string())
-}
-
 impl Engine {
-    /// Opens or creates the database in `path`.
+    /// Opens the database in `path` for writing, which deletes every file that its manifest does not name. It is created only where
+    /// there are no rows.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
         // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
         let options = Options::default().get_options_from_string("allow_fallocate=false");
         let mut options = options.map_err(failed)?;
-        options.create_if_missing(true);
-        options.create_missing_column_families(true);
+        let may_create = !has_rows(path)? || planted(Bug::WriteUnverified);
+        options.create_if_missing(may_create);
+        options.create_missing_column_families(may_create);
         options.set_atomic_flush(true);
         options.set_max_background_jobs(2);
         options.set_max_open_files(256);
@@ -116,13 +119,27 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Opens the database as it was last flushed, and writes nothing.
-    pub fn open_read_only(path: &Path) -> Result<Self, EngineError> {
+    /// Opens the database as it was last flushed, and writes nothing. None if there is none, or its creation was interrupted.
+    pub fn open_read_only(path: &Path) -> Result<Option<Self>, EngineError> {
+        let has_rows = has_rows(path)?;
+        if !has_rows && matches!(path.join("CURRENT").try_exists(), Ok(false)) {
+            return Ok(None);
+        }
         let mut options = Options::default();
         options.set_max_open_files(256);
         let families = Family::ALL.map(Family::name);
-        Ok(Self {
-            db: DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?,
+        let db = match DB::open_cf_for_read_only(&options, path, families, false) {
+            // The manifest lacks a family.
+            Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
+                return match has_rows {
+                    true => Err(EngineError::Unreadable(error.into_string())),
+                    false => Ok(None),
+                };
+            }
+            opened => opened.map_err(failed)?,
+        };
+        let engine = Self {
+            db,
             write_options: WriteOptions::default(),
             block_cache: None,
             block_cache_bytes: 0,
@@ -132,19 +149,26 @@ impl Engine {
                 path: path.to_owned(),
                 retired: AtomicBool::new(false),
             },
-        })
+        };
+        engine.verify_blob_files()?;
+        Ok(Some(engine))
     }
 
-    /// What a read has found damaged, whoever it was for.
-    pub fn damage(&self) -> Option<&String> {
+    /// The damage that any caller has met. Errors lose their type on the way through openraft and the public API.
+    pub fn damage(&self) -> Option<&Damage> {
         self.damage.get()
     }
 
-    fn read_failed(&self, error: rocksdb::Error) -> EngineError {
-        if error.kind() == rocksdb::ErrorKind::Corruption || crate::repair::is_damage(&error) {
-            self.damage.get_or_init(|| error.to_string());
+    /// Remembers the error if it is damage.
+    pub fn note(&self, error: EngineError) -> EngineError {
+        if let Some(damage) = error.damage() {
+            self.damage.get_or_init(|| damage);
         }
-        failed(error)
+        error
+    }
+
+    fn failed(&self, error: rocksdb::Error) -> EngineError {
+        self.note(failed(error))
     }
 
     /// The size of the block cache it was opened with.
@@ -163,12 +187,6 @@ impl Engine {
     /// Another database replaced this one: its files are deleted when its last view is dropped.
     pub fn retire(&self) {
         self.directory.retired.store(true, Ordering::SeqCst);
-    }
-
-    /// Makes a durable copy in the absent directory `to`, by links where the file system has them.
-    pub fn copy_to(&self, to: &Path) -> Result<(), EngineError> {
-        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(failed)?;
-        checkpoint.create_checkpoint(to).map_err(failed)
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
@@ -191,7 +209,7 @@ impl Engine {
         }
         self.db
             .write_opt(batch, &self.write_options)
-            .map_err(failed)
+            .map_err(|error| self.failed(error))
     }
 
     /// Makes everything written so far durable.
@@ -205,7 +223,9 @@ impl Engine {
             .collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&handles, &options).map_err(failed)
+        self.db
+            .flush_cfs_opt(&handles, &options)
+            .map_err(|error| self.failed(error))
     }
 
     /// Ends the engine's own threads' work: a process that ends meanwhile would pull the ground from under them. Nothing can be
@@ -367,7 +387,7 @@ fn get(
     let found = engine
         .db
         .get_pinned_cf_opt(engine.family(family), key, options)
-        .map_err(|error| engine.read_failed(error))?;
+        .map_err(|error| engine.failed(error))?;
     Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
 }
 
@@ -390,13 +410,13 @@ fn scan(
         .raw_iterator_cf_opt(engine.family(family), options);
     rows.seek(start);
     while let Some((key, value)) = rows.item() {
-        match visit(key, value)? {
+        match visit(key, value).map_err(|error| engine.note(error))? {
             Step::Next => rows.next(),
             Step::Seek(to) => rows.seek(to),
             Step::Stop => return Ok(()),
         }
     }
-    rows.status().map_err(|error| engine.read_failed(error))
+    rows.status().map_err(|error| engine.failed(error))
 }
 
 impl Read for Engine {

@@ -1,6 +1,6 @@
 //! What a member knows of the health of all members: the facts from which a program decides whether one may fail now.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub struct Health {
 #[non_exhaustive]
 pub struct MemberHealth {
     pub id: u64,
-    /// Whether it responded to the last probe. If it did not, the other fields are the last that were known.
+    /// Whether it responded to the last probe, or to a heartbeat since. If it did not, the other fields are the last that were known.
     pub responds: bool,
     /// None for this member, and for one that has never responded.
     pub round_trip: Option<Duration>,
@@ -32,6 +32,8 @@ pub struct MemberHealth {
     pub disk_hung: Option<Duration>,
     /// Its hash differs from another member's, and no majority shows which of them is wrong.
     pub hash_mismatch: bool,
+    /// The disk space that it lacks in order to take the leader's state, at least; 0 if it waits for none.
+    pub missing_bytes: u64,
     /// Its latest repairs, oldest first.
     pub repairs: Vec<Repair>,
 }
@@ -42,6 +44,12 @@ impl MemberHealth {
         self.repairs
             .iter()
             .any(|repair| repair.finished_unix_seconds.is_none())
+    }
+
+    /// The old data of its [diverged](Repair::diverged) repairs, on its machine, until an operator deletes it.
+    pub fn diverged_data(&self) -> impl Iterator<Item = &Path> {
+        let diverged = self.repairs.iter().filter(|repair| repair.diverged);
+        diverged.filter_map(|repair| repair.old_data.as_deref())
     }
 }
 
@@ -55,4 +63,7 @@ pub struct Repair {
     pub finished_unix_seconds: Option<u64>,
     /// Where the old data is, on that member's machine. None if nothing was moved, or if it has been deleted.
     pub old_data: Option<PathBuf>,
+    /// The old data contradicted the cluster's, so it may hold acknowledged writes that the cluster lacks. The store never deletes it.
+    #[serde(default)]
+    pub diverged: bool,
 }

@@ -27,8 +27,9 @@
 //!
 //! **A full disk** is not replicated (ADR 0062): `disk` holds a reserve, and `store::disk_monitor` transfers leadership.
 //!
-//! **Wrong data** is found at the start, by the leader (`raft::verifier`) and by hashes (`raft::hash_check`), and is replaced with
-//! the leader's (`repair`, ADR 0095). `raft::relocation` keeps copies of a member out (ADR 0096).
+//! **Wrong data** is found at the start (`repair::inspect`), by the leader (`raft::verifier`) and by hashes (`raft::hash_check`).
+//! `repair::policy` decides, purely, whether and when it is replaced with the leader's (ADR 0095). `raft::relocation` keeps copies
+//! of a member out (ADR 0096).
 //!
 //! **Timers** follow the round trips that `raft::prober` measures (`raft::election`, ADR 0097).
 //!
@@ -39,6 +40,7 @@
 mod codec;
 mod command;
 mod config;
+mod damage;
 mod data_dir;
 mod descriptors;
 mod disk;
@@ -79,7 +81,8 @@ pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use repair::restart_wanted;
 pub use restore::{
     Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember,
-    force_new_cluster, restore, restore_and_advance, restore_with, snapshot_status,
+    force_new_cluster, force_new_cluster_accepting_loss, restore, restore_and_advance,
+    restore_with, snapshot_status,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};

@@ -23,7 +23,7 @@ mod storage;
 
 pub use fuzzing::{fix_checksums, recover_foreign, sample_segments};
 pub use handle::{EntryMark, LogHandle};
-pub use head::check_head;
+pub use head::{create_empty, is_unused};
 pub use offline::Offline;
 pub use record::{decode_foreign, sample_records};
 pub use segment::preallocate;

@@ -23,6 +23,18 @@ pub enum Bug {
     DropLateHeartbeat,
     /// A member votes in the middle of its repair.
     VoteDuringRepair,
+    /// A member without log and state is taken for a new one.
+    TrustEmptiedMember,
+    /// Old data that contradicts the cluster's raises no alarm.
+    ForgetLostWrites,
+    /// A state is opened for writing though it cannot be read.
+    WriteUnverified,
+    /// A member that went back in time is stopped for a repair, whether or not anybody can give one.
+    StopReverted,
+    /// A member with a bad block ends for a repair though the others have no majority.
+    CountAbsentVoters,
+    /// Plain Raft, as the simulation's baseline: nobody is verified or repaired. As in etcd, a member without its log does not run.
+    NoDefences,
 }
 
 /// Whether `XEBEC_PLANTED_BUG` names this one.
@@ -41,6 +53,12 @@ pub fn planted(bug: Bug) -> bool {
         "ignore-reversion" => Some(Bug::IgnoreReversion),
         "drop-late-heartbeat" => Some(Bug::DropLateHeartbeat),
         "vote-during-repair" => Some(Bug::VoteDuringRepair),
+        "trust-emptied-member" => Some(Bug::TrustEmptiedMember),
+        "forget-lost-writes" => Some(Bug::ForgetLostWrites),
+        "write-unverified" => Some(Bug::WriteUnverified),
+        "stop-reverted" => Some(Bug::StopReverted),
+        "count-absent-voters" => Some(Bug::CountAbsentVoters),
+        "no-defences" => Some(Bug::NoDefences),
         other => panic!("no such bug: {other}"),
     });
     *chosen == Some(bug)

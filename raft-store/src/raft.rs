@@ -30,9 +30,11 @@ mod submit;
 mod transfer;
 mod types;
 mod verifier;
+mod watchdog;
 mod witness;
 
 pub use candidacy::Votes;
+pub use divergence::Finding;
 pub use integrity::Integrity;
 pub use maintenance::attributes;
 pub use membership::{Change, Facts, check_urls, is_witness, list as list_members};

@@ -2,9 +2,10 @@
 //!
 //! A start that finds the marker begins the repair again, so no step has to survive a crash half done.
 
+mod inspect;
+pub mod policy;
 mod waiting;
 
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,11 +16,15 @@ use std::time::UNIX_EPOCH;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::damage::Damage;
 use crate::data_dir::{DataDir, LOST_AND_FOUND, REPAIR};
 use crate::fatal::end_process;
 use crate::log::LogStorage;
-use crate::raft::Vote;
+use crate::mvcc::engine::EngineError;
+use crate::planted::{Bug, planted};
+use crate::raft::query::RepairOrder;
 use crate::{OpenError, Repair, limits};
+pub use inspect::{Inspection, inspect};
 pub use waiting::{Contact, await_leader};
 
 const HISTORY: &str = "repairs.json";
@@ -32,25 +37,7 @@ pub fn restart_wanted() -> bool {
     RESTART_WANTED.load(Ordering::SeqCst)
 }
 
-/// Whether an error says that stored data is damaged. By its text: errors of RocksDB and openraft have nothing else.
-pub fn is_damage(error: &dyn Display) -> bool {
-    let text = error.to_string();
-    let lost_file = text.contains("No such file")
-        && [".sst", ".blob", "MANIFEST"]
-            .iter()
-            .any(|name| text.contains(name));
-    lost_file
-        || [
-            "Corruption",
-            "is corrupted",
-            "log is damaged",
-            "damaged row",
-        ]
-        .iter()
-        .any(|sign| text.contains(sign))
-}
-
-/// What is wrong with a member's data.
+/// What `repair.json` says is wrong with a member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
     /// A part cannot be read. Checksums keep it from being served, so a member that nobody can repair may try to go on.
@@ -75,10 +62,16 @@ struct History {
     repairs: Vec<Repair>,
 }
 
+fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
+    match fs::read(data_dir.path().join(REPAIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        raw => Ok(Some(serde_json::from_slice(&raw?)?)),
+    }
+}
+
 /// Where the old data is, if `data_dir` holds only what a repair has received so far.
 pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
-    let marker: Marker =
-        serde_json::from_slice(&fs::read(data_dir.path().join(REPAIR)).ok()?).ok()?;
+    let marker = read_marker(data_dir).ok()??;
     marker
         .repair
         .old_data
@@ -94,33 +87,28 @@ pub struct Repairs {
 
 impl Repairs {
     pub fn load(data_dir: Arc<DataDir>) -> io::Result<Self> {
-        let (path, member) = (data_dir.path(), data_dir.identity.member_id);
-        let marker: Option<Marker> = match fs::read(path.join(REPAIR)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            raw => Some(serde_json::from_slice(&raw?)?),
-        };
-        // The list only informs, and an operator may delete it with the old data.
-        let history = fs::read(path.join(LOST_AND_FOUND).join(HISTORY)).unwrap_or_default();
+        let (marker, member) = (read_marker(&data_dir)?, data_dir.identity.member_id);
+        let directory = data_dir.path().join(LOST_AND_FOUND);
+        // An operator may delete the list with the old data.
+        let history = fs::read(directory.join(HISTORY)).unwrap_or_default();
+        let mut history: History = serde_json::from_slice(&history).unwrap_or_default();
+        for repair in &mut history.repairs {
+            // By its name only: the data directory may have been moved or copied.
+            let name = repair.old_data.as_deref().and_then(Path::file_name);
+            repair.old_data = name.map(|name| directory.join(name));
+        }
         let is_void = marker
             .as_ref()
             .is_some_and(|marker| marker.member != member);
         let repairs = Self {
             data_dir,
             marker: Mutex::new(marker),
-            history: Mutex::new(serde_json::from_slice(&history).unwrap_or_default()),
+            history: Mutex::new(history),
         };
         if is_void {
             repairs.clear()?;
         }
         Ok(repairs)
-    }
-
-    /// The defect and the cause of the repair that is unfinished.
-    pub fn pending(&self) -> Option<(Defect, String)> {
-        self.marker
-            .lock()
-            .as_ref()
-            .map(|marker| (marker.defect, marker.repair.cause.clone()))
     }
 
     pub fn is_pending(&self) -> bool {
@@ -170,11 +158,14 @@ impl Repairs {
         }
     }
 
-    /// Moves log and state aside, and begins an empty log that follows the leader of `vote`. Neither may be open.
-    pub fn move_aside(&self, vote: Vote) -> Result<(), OpenError> {
+    /// Moves log and state aside, and begins an empty log that follows the leader that gave the order. Neither may be open.
+    pub fn move_aside(&self, order: RepairOrder) -> Result<(), OpenError> {
         let aside = {
             let mut marker = self.marker.lock();
             let marker = marker.as_mut().expect("a repair is pending");
+            if marker.repair.old_data.is_none() && !planted(Bug::ForgetLostWrites) {
+                marker.repair.diverged = order.diverged || marker.defect == Defect::Wrong;
+            }
             marker.defect = Defect::Wrong;
             marker
                 .repair
@@ -187,7 +178,11 @@ impl Repairs {
             source,
         })?;
         tracing::warn!(old_data = %aside.display(), "moved this member's data aside; it takes the leader's state, and does not vote until then");
-        LogStorage::begin_with_vote(&self.data_dir.log(), self.data_dir.identity.member_id, vote)
+        LogStorage::begin_with_vote(
+            &self.data_dir.log(),
+            self.data_dir.identity.member_id,
+            order.vote,
+        )
     }
 
     fn move_to(&self, aside: &Path) -> io::Result<()> {
@@ -244,19 +239,20 @@ impl Repairs {
             .repairs
             .iter_mut()
             .rev()
-            .filter(|repair| repair.old_data.is_some());
+            .filter(|repair| repair.old_data.is_some() && !repair.diverged);
         for outdated in with_data
             .skip(limits::OLD_DATA_KEPT)
             .filter_map(|repair| repair.old_data.take())
         {
-            // By its name only: the list may have been copied from another directory. An operator may have deleted it.
-            let _ = outdated
-                .file_name()
-                .map(|name| fs::remove_dir_all(directory.join(name)));
+            // An operator may have deleted it.
+            let _ = fs::remove_dir_all(outdated);
         }
-        history
-            .repairs
-            .drain(..history.repairs.len().saturating_sub(limits::REPAIRS_KEPT));
+        let mut excess = history.repairs.len().saturating_sub(limits::REPAIRS_KEPT);
+        history.repairs.retain(|repair| {
+            let is_dropped = excess > 0 && repair.old_data.is_none();
+            excess -= usize::from(is_dropped);
+            !is_dropped
+        });
         fs::create_dir_all(&directory)?;
         self.data_dir.write(&directory.join(HISTORY), &history)?;
         *self.history.lock() = history;
@@ -272,15 +268,15 @@ impl Repairs {
         }
     }
 
-    /// A founder that loses both log and state then waits for the others, and does not found an empty cluster. Blocks.
+    /// A member that loses its state then knows that there are others, and waits for them. Blocks.
     pub fn note_other_members(&self) {
         if let Err(error) = self.data_dir.mark_joined() {
             tracing::debug!(%error, "failed to record that the cluster has other members; retrying");
         }
     }
 
-    /// Writes a deleted identity back, and returns the cause of a repair if the state is deleted. Blocks.
-    pub fn check_directory(&self) -> Option<String> {
+    /// Writes a deleted identity back, and reports a deleted state. Blocks.
+    pub fn check_directory(&self) -> Option<Damage> {
         const CAUSE: &str = "store.json was deleted, and was written back";
         let (state, is_deleted) = (self.data_dir.state(), self.data_dir.state_is_deleted());
         let restored = match self.data_dir.restore_identity() {
@@ -290,21 +286,23 @@ impl Repairs {
         if let Err(error) = restored {
             tracing::error!(%error, "failed to write the deleted store.json back");
         }
-        is_deleted.then(|| format!("the state database {} was deleted", state.display()))
+        is_deleted.then(|| Damage::State(format!("{} was deleted", state.display())))
     }
 
     /// Removes the marker.
     pub fn clear(&self) -> io::Result<()> {
-        fs::remove_file(self.data_dir.path().join(REPAIR))?;
-        self.data_dir.sync()?;
+        match fs::remove_file(self.data_dir.path().join(REPAIR)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.and_then(|()| self.data_dir.sync())?,
+        }
         *self.marker.lock() = None;
         Ok(())
     }
 
     /// Ends the process after a failed write of the state. If damage is the cause, the next start repairs it.
-    pub fn end_process(&self, what: &str, error: &dyn Display) -> ! {
-        if is_damage(error) {
-            self.require(Defect::Unreadable, &error.to_string());
+    pub fn end_process(&self, what: &str, error: &EngineError) -> ! {
+        if let Some(damage) = error.damage() {
+            self.require(Defect::Unreadable, &damage.to_string());
         }
         end_process(what, error)
     }

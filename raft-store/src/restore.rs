@@ -28,7 +28,9 @@ use crate::snapshot::{self, SnapshotError};
 use crate::{SnapshotStatus, limits};
 
 pub use loader::{Loader, restore_with};
-pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster};
+pub use stopped::{
+    NewCluster, Predecessor, StoppedMember, force_new_cluster, force_new_cluster_accepting_loss,
+};
 
 /// Why a restore or a forced new cluster failed.
 #[derive(Debug, thiserror::Error)]

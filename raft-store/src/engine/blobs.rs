@@ -47,8 +47,8 @@ impl Engine {
         // A merge may have added or deleted files meanwhile.
         if found < before && before == self.blob_bytes() {
             let path = path.display();
-            return Err(EngineError::Io(format!(
-                "{path} is corrupted: its blob files have {found} of {before} bytes"
+            return Err(EngineError::Unreadable(format!(
+                "the blob files of {path} have {found} of {before} bytes"
             )));
         }
         Ok(())

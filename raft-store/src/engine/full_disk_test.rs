@@ -28,7 +28,7 @@ fn what_the_reserve_releases_is_enough_to_resume_after_a_failed_flush() {
         assert!(is_disk_full(&error) && Instant::now() < deadline, "{error}");
         std::thread::park_timeout(Duration::from_millis(200));
     }
-    let flushed = Engine::open_read_only(&path).unwrap();
+    let flushed = Engine::open_read_only(&path).unwrap().unwrap();
     assert!(flushed.get(Family::Meta, b"key").unwrap().is_some());
     engine.commit(&writes).unwrap();
 }

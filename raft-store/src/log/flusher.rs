@@ -24,6 +24,7 @@ use super::record::{Record, finish_header};
 use super::segment::{Directory, Segment};
 use super::spare::SpareMaker;
 use super::state::{Position, State};
+use crate::damage::Damage;
 use crate::descriptors::open_with_retry;
 use crate::disk::{Disk, FOR_LOG};
 use crate::fatal::{end_process, ends_the_process};
@@ -94,6 +95,8 @@ pub struct Shared {
     checkpoint_due: Arc<tokio::sync::Notify>,
     /// That of a running member.
     pub disk: OnceLock<Arc<Disk>>,
+    /// The first damage that a read met. Errors lose their type on the way through openraft.
+    pub(super) damage: OnceLock<Damage>,
     metrics: Metrics,
 }
 
@@ -116,6 +119,7 @@ impl Shared {
             member,
             checkpoint_due,
             disk: OnceLock::new(),
+            damage: OnceLock::new(),
             metrics,
         }
     }

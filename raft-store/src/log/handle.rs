@@ -12,7 +12,7 @@ use super::flusher::{Shared, Waiter};
 use super::record::Record;
 use super::segment::Directory;
 use super::storage::LogReader;
-use crate::OpenError;
+use crate::damage::Damage;
 use crate::raft::{LogId, Payload, Vote};
 
 /// What tells an entry from any other. Its id alone does not: a cluster that went back in time uses the same ids again.
@@ -76,28 +76,20 @@ impl LogHandle {
         durable.await.is_ok()
     }
 
-    /// Fails unless the log, just opened, continues a state that has applied this entry.
-    pub fn check_continues(&self, applied: Option<LogId>) -> Result<(), OpenError> {
-        let state = self.shared.state.lock();
-        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        let first = next(state.purged);
-        let reason = if applied.is_some() && state.vote.is_none() {
-            "its segments are missing"
-        } else if first < next(state.last) && state.position(first).is_none() {
-            "its oldest segment is missing"
-        } else if next(applied) < first {
-            "it does not continue the state, which is missing or older"
-        } else {
-            return Ok(());
-        };
-        Err(OpenError::LogCorrupt {
-            file: self.directory.path().to_owned(),
-            offset: 0,
-            reason: reason.to_owned(),
-        })
+    /// The damage that a read has met.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.shared.damage.get()
     }
 
-    /// Writes deleted segments back from their open files; whether there were any. Fails if one was cut short. Blocks.
+    /// Like [`Self::mark`], and also for an entry that is purged.
+    pub fn mark_of(&self, id: LogId) -> EntryMark {
+        self.mark(id.index)
+            .filter(|mark| mark.id == id)
+            .unwrap_or(EntryMark { id, origin: None })
+    }
+
+    /// Writes deleted segments back from their open files; whether there were any. Fails with [`Damage`] if one was
+    /// cut short. Blocks.
     pub fn restore_deleted(&self) -> io::Result<bool> {
         let mut writer = self.shared.writer.lock();
         let Some(flusher) = writer.as_mut() else {
@@ -107,9 +99,10 @@ impl LogHandle {
         for segment in &mut flusher.segments {
             let (number, path) = (segment.number, self.directory.path_of(segment.number));
             if segment.is_cut_short()? || flusher.cut_short == Some(number) {
-                return Err(io::Error::other(format!(
-                    "{} was cut short",
-                    path.display()
+                return Err(io::Error::other(Damage::log(
+                    &path,
+                    0,
+                    "the segment was cut short",
                 )));
             }
             if path.try_exists()? {

@@ -3,16 +3,44 @@
 //!
 //! It is renamed after the segment's first sync and need not be durable itself: an outdated name only proves less. So it does
 //! no harm that older versions leave it as it is.
+//!
+//! Before the first segment its name is `empty.head`, which older versions pass over. That tells a new log from one that is lost.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
 use super::record::Framed;
-use super::segment::{Directory, Segment};
-use crate::{OpenError, limits};
+use super::segment::{self, Directory, Segment};
+use crate::OpenError;
+use crate::damage::log_read_failed;
 
 const SUFFIX: &str = ".head";
+const EMPTY: &str = "empty.head";
+
+/// Creates the log directory of a new member, durably.
+pub fn create_empty(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    File::create(path.join(EMPTY))?;
+    [path, &path.join("..")]
+        .into_iter()
+        .try_for_each(|directory| File::open(directory)?.sync_all())
+}
+
+/// Whether the directory `path` has neither a segment nor the name of one.
+pub fn is_unused(path: &Path) -> bool {
+    let names = Directory::read_only(path.to_owned()).names();
+    names.is_ok_and(|names| {
+        names
+            .iter()
+            .all(|name| !name.ends_with(segment::SUFFIX) && parse(name).is_none())
+    })
+}
+
+/// Whether the log has never had a durable record.
+pub(super) fn is_marked_empty(directory: &Directory) -> bool {
+    directory.path().join(EMPTY).exists()
+}
 
 fn parse(name: &str) -> Option<(u64, u64)> {
     let (number, length) = name.strip_suffix(SUFFIX)?.split_once('-')?;
@@ -26,16 +54,19 @@ pub fn set_head(directory: &Directory, segment: &Segment) -> io::Result<()> {
         "{:016x}-{}{SUFFIX}",
         segment.number, segment.capacity
     ));
-    match directory.names()?.iter().find(|name| parse(name).is_some()) {
-        Some(old) => fs::rename(path.join(old), new),
-        None => File::create(new).map(drop),
-    }
+    let mut heads = directory.names()?;
+    heads.retain(|name| name.ends_with(SUFFIX));
+    let Some(old) = heads.pop() else {
+        return File::create(new).map(drop);
+    };
+    heads
+        .iter()
+        .try_for_each(|other| fs::remove_file(path.join(other)))?;
+    fs::rename(path.join(old), new)
 }
 
-/// Fails if the log in `path` has lost its end.
-pub fn check_head(path: &Path) -> Result<(), OpenError> {
-    let directory =
-        Directory::open(path.to_owned(), limits::LOG_SEGMENT_BYTES).map_err(OpenError::Log)?;
+/// Fails if the log has lost its end.
+pub(super) fn check_head(directory: &Directory) -> Result<(), OpenError> {
     let names = directory.names().map_err(OpenError::Log)?;
     let Some((number, length)) = names.iter().filter_map(|name| parse(name)).max() else {
         return Ok(());
@@ -54,7 +85,7 @@ pub fn check_head(path: &Path) -> Result<(), OpenError> {
             None => (0, "the segment's first record is damaged"),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => (0, "the segment is missing"),
-        Err(error) => return Err(OpenError::Log(error)),
+        Err(error) => return Err(log_read_failed(&file)(error)),
     };
     Err(OpenError::LogCorrupt {
         file,

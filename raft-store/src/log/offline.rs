@@ -1,42 +1,37 @@
-//! The log without Raft: read by a restore or `--force-new-cluster`, and created for a member of the new cluster.
+//! The log without Raft: read before a start, a restore or `--force-new-cluster`, and created for a member of the new cluster.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use openraft::storage::RaftLogReader;
 use tokio::sync::oneshot;
 
-use super::flusher::Waiter;
+use super::flusher::{Shared, Waiter};
+use super::handle::LogHandle;
+use super::head::{check_head, is_marked_empty, is_unused};
 use super::record::Record;
+use super::recover::scan;
+use super::segment::Directory;
+use super::state::State;
 use super::storage::{LogReader, LogStorage};
 use crate::config::OpenError;
+use crate::damage::{Damage, DataError};
 use crate::limits;
+use crate::planted::{Bug, planted};
 use crate::raft::{Entry, LogId, Vote};
 
-/// A log that is only read.
+/// A log as far as it can be read. Nothing is written to it.
 pub struct Offline {
-    log: LogStorage,
-    reader: LogReader,
+    pub log: LogHandle,
+    /// Why the rest cannot be read.
+    damage: Option<Damage>,
 }
 
 /// Entries read at a time.
 const ENTRIES_AT_ONCE: u64 = 64;
+const MISSING: &str = "its segments are missing";
 
 impl LogStorage {
-    /// Opens the log of `member` to read it.
-    pub fn open_offline(path: &Path, member: u64) -> Result<Offline, OpenError> {
-        let log = LogStorage::open(
-            path,
-            limits::LOG_SEGMENT_BYTES,
-            member,
-            Default::default(),
-            Default::default(),
-            Default::default(),
-        )?;
-        let reader = log.reader();
-        Ok(Offline { log, reader })
-    }
-
     /// Begins the log of a member whose state already holds everything up to `applied`, as its only content.
     pub fn found(path: &Path, member: u64, applied: LogId) -> Result<(), OpenError> {
         let records = vec![
@@ -53,7 +48,14 @@ impl LogStorage {
     }
 
     fn create(path: &Path, member: u64, records: Vec<Record>) -> Result<(), OpenError> {
-        let log = LogStorage::open_offline(path, member)?.log;
+        let log = LogStorage::open(
+            path,
+            limits::LOG_SEGMENT_BYTES,
+            member,
+            Default::default(),
+            Default::default(),
+            Default::default(),
+        )?;
         let (done, durable) = oneshot::channel();
         log.enqueue(records.into_iter(), Some(Waiter::Other(done)));
         // Dropping the log waits for its flusher, which ends the process if it fails.
@@ -66,29 +68,71 @@ impl LogStorage {
 }
 
 impl Offline {
-    /// The term of the vote.
-    pub fn term(&mut self) -> u64 {
-        let vote = futures::executor::block_on(self.reader.read_vote());
-        vote.ok().flatten().map_or(0, |vote| vote.leader_id.term)
+    /// Reads the log of `member`. Fails only for another cause than damage.
+    pub fn read(path: &Path, member: u64) -> Result<Self, OpenError> {
+        let (directory, mut state) = (Directory::read_only(path.to_owned()), State::default());
+        let read = match path.try_exists().map_err(OpenError::Log)? {
+            true => check_head(&directory).and(scan(&directory, member, &mut state).map(drop)),
+            false => Err(Damage::log(path, 0, MISSING).into()),
+        };
+        let damage = read.err().map(|error| DataError::from(error).into_damage());
+        let shared = Shared::new(state, member, Default::default(), Default::default());
+        Ok(Self {
+            log: LogHandle {
+                shared: Arc::new(shared),
+                directory,
+            },
+            damage: damage.transpose()?,
+        })
     }
 
-    /// Visits the entries after `applied`, in order.
+    /// The newest entry that the log knows to be committed.
+    pub fn committed(&self) -> Option<LogId> {
+        self.log.shared.state.lock().committed
+    }
+
+    /// Whether the directory exists, with neither a segment nor the name of one.
+    pub fn is_unused(&self) -> bool {
+        is_unused(self.log.directory.path())
+    }
+
+    /// Why the log is damaged, or does not continue a state that has `applied` this entry.
+    pub fn damage(&self, applied: Option<LogId>) -> Option<Damage> {
+        let (state, directory) = (self.log.shared.state.lock(), &self.log.directory);
+        let is_empty = state.vote.is_none() && state.last.is_none();
+        if planted(Bug::TrustMissingLog)
+            || (planted(Bug::TrustEmptiedMember) && is_empty && applied.is_none())
+        {
+            return None;
+        }
+        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        let first = next(state.purged);
+        let reason = if self.damage.is_some() {
+            return self.damage.clone();
+        } else if (applied.is_some() && state.vote.is_none())
+            || (is_empty && !is_marked_empty(directory))
+        {
+            MISSING
+        } else if first < next(state.last) && state.position(first).is_none() {
+            "its oldest segment is missing"
+        } else if next(applied) < first {
+            "it does not continue the state, which is missing or older"
+        } else {
+            return None;
+        };
+        Some(Damage::log(directory.path(), 0, reason))
+    }
+
+    /// Visits the entries that directly follow `applied`, in order.
     pub fn read_after(
-        &mut self,
+        &self,
         applied: Option<LogId>,
         visit: &mut dyn FnMut(Entry) -> io::Result<()>,
     ) -> io::Result<()> {
+        let mut reader = LogReader::new(self.log.clone());
         let mut next = applied.map_or(0, |id| id.index + 1);
-        if let Some(purged) = self.log.purged()
-            && purged.index >= next
-        {
-            return Err(io::Error::other(format!(
-                "the log begins behind the state: entries {next} to {} are missing",
-                purged.index
-            )));
-        }
         loop {
-            let entries = self.reader.entries(next..next + ENTRIES_AT_ONCE)?;
+            let entries = reader.entries(next..next + ENTRIES_AT_ONCE)?;
             if entries.is_empty() {
                 return Ok(());
             }

@@ -6,6 +6,7 @@ use super::record::{Framed, Record, find_valid};
 use super::segment::{Directory, Segment, read_all};
 use super::state::{Position, State};
 use crate::config::OpenError;
+use crate::damage::log_read_failed;
 
 /// The log as it was found.
 pub struct Recovered {
@@ -20,69 +21,99 @@ pub struct Recovered {
     pub torn_bytes: u64,
 }
 
-/// Reads the log of `member`.
-pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenError> {
-    let mut numbers = directory.segments().map_err(OpenError::Log)?;
-    let mut state = State::default();
-    let mut active = None;
-    let mut torn_bytes = 0;
-    let mut next_number = numbers.last().map_or(1, |last| last + 1);
-    let newest = numbers.last().copied();
-    for (at, number) in numbers.clone().into_iter().enumerate() {
-        if at > 0 && numbers[at - 1] + 1 != number {
-            return Err(corrupt(
-                directory,
-                numbers[at - 1] + 1,
-                0,
-                "the segment is missing",
-            ));
-        }
-        let bytes = read_all(&directory.path_of(number)).map_err(OpenError::Log)?;
-        let mut scan = Scan {
-            directory,
-            number,
-            member,
-            bytes,
-            offset: 0,
-            state: &mut state,
-        };
-        let closed = scan.run()?;
-        if closed {
-            continue;
-        }
-        if Some(number) != newest {
-            return Err(scan.corrupt("the record is damaged"));
-        }
-        let leftovers = scan.check_tail()?;
-        if scan.offset == 0 {
-            // The start was interrupted while it made this segment. Its number is used again, or the next start would find a gap;
-            // its file is not, because records in it would be valid under that number.
-            std::fs::remove_file(directory.path_of(number)).map_err(OpenError::Log)?;
-            next_number = number;
-            directory.sync().map_err(OpenError::Log)?;
-            numbers.pop();
-            continue;
-        }
-        let offset = scan.offset as u64;
-        let segment = directory.open_segment(number).map_err(OpenError::Log)?;
-        if leftovers > 0 {
-            torn_bytes = leftovers;
-            close(&segment, offset).map_err(OpenError::Log)?;
-        } else {
-            active = Some((segment, offset));
-        }
-    }
+/// The newest segment, if it has no closing record.
+pub struct Tail {
+    number: u64,
+    /// Where its valid records end.
+    offset: u64,
+    /// Bytes of a torn write behind them.
+    leftovers: u64,
+}
+
+/// Reads the log of `member` into `state`, and writes nothing. On an error, `state` has the records before it.
+pub fn scan(
+    directory: &Directory,
+    member: u64,
+    state: &mut State,
+) -> Result<Option<Tail>, OpenError> {
+    let tail = scan_segments(directory, member, state);
     if state.committed > state.last {
         // An earlier version wrote this ahead of the entries that it commits. Without it the next leader finds it out.
         state.committed = None;
     }
-    Ok(Recovered {
+    tail
+}
+
+fn scan_segments(
+    directory: &Directory,
+    member: u64,
+    state: &mut State,
+) -> Result<Option<Tail>, OpenError> {
+    let numbers = directory.segments().map_err(OpenError::Log)?;
+    for (at, &number) in numbers.iter().enumerate() {
+        if at > 0 && numbers[at - 1] + 1 != number {
+            let missing = numbers[at - 1] + 1;
+            return Err(corrupt(directory, missing, 0, "the segment is missing"));
+        }
+        let file = directory.path_of(number);
+        let mut scan = Scan {
+            directory,
+            number,
+            member,
+            bytes: read_all(&file).map_err(log_read_failed(&file))?,
+            offset: 0,
+            state,
+        };
+        let is_closed = scan.run()?;
+        if is_closed {
+            continue;
+        }
+        if at + 1 < numbers.len() {
+            return Err(scan.corrupt("the record is damaged"));
+        }
+        return Ok(Some(Tail {
+            number,
+            offset: scan.offset as u64,
+            leftovers: scan.check_tail()?,
+        }));
+    }
+    Ok(None)
+}
+
+/// Reads the log of `member`, and makes it ready for appends.
+pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenError> {
+    let mut state = State::default();
+    let tail = scan(directory, member, &mut state)?;
+    let segments = directory.segments().map_err(OpenError::Log)?;
+    let mut found = Recovered {
         state,
-        active,
-        next_number,
-        segments: numbers,
-        torn_bytes,
-    })
+        active: None,
+        next_number: segments.last().map_or(1, |last| last + 1),
+        segments,
+        torn_bytes: 0,
+    };
+    let Some(tail) = tail else {
+        return Ok(found);
+    };
+    if tail.offset == 0 {
+        // The start was interrupted while it made this segment. Its number is used again, or the next start would find a gap;
+        // its file is not, because records in it would be valid under that number.
+        std::fs::remove_file(directory.path_of(tail.number)).map_err(OpenError::Log)?;
+        directory.sync().map_err(OpenError::Log)?;
+        found.next_number = tail.number;
+        found.segments.pop();
+        return Ok(found);
+    }
+    let segment = directory
+        .open_segment(tail.number)
+        .map_err(OpenError::Log)?;
+    if tail.leftovers > 0 {
+        found.torn_bytes = tail.leftovers;
+        close(&segment, tail.offset).map_err(OpenError::Log)?;
+    } else {
+        found.active = Some((segment, tail.offset));
+    }
+    Ok(found)
 }
 
 /// Ends a segment at the cut, so that what is behind can never be read as its continuation.

@@ -37,7 +37,7 @@ pub struct Directory {
     segment_bytes: u64,
 }
 
-const SUFFIX: &str = ".log";
+pub(super) const SUFFIX: &str = ".log";
 const SPARE: &str = ".spare";
 const NEXT_SPARE: &str = "next.spare";
 const WRITTEN_BACK: &str = "deleted.copy";
@@ -54,6 +54,14 @@ impl Directory {
         match fs::remove_file(directory.path_in_making()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(directory),
+        }
+    }
+
+    /// The directory as it is, for reading.
+    pub fn read_only(path: PathBuf) -> Self {
+        Self {
+            path,
+            segment_bytes: limits::LOG_SEGMENT_BYTES,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The log as openraft sees it: votes, entries, truncation and purge, all through the flusher's queue.
 
 use std::collections::HashMap;
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -24,6 +24,7 @@ use super::segment::Directory;
 use super::spare::SpareMaker;
 use super::state::Position;
 use crate::config::OpenError;
+use crate::damage::{Damage, is_bad_block};
 use crate::descriptors::open_with_retry;
 use crate::disk::Disk;
 use crate::limits;
@@ -104,11 +105,6 @@ impl LogStorage {
         self.shared.enqueue(records, waiter);
     }
 
-    /// The last entry that was purged.
-    pub fn purged(&self) -> Option<LogId> {
-        self.shared.state.lock().purged
-    }
-
     /// Up to which entry the log may be purged: what is kept is for members that were away for a while.
     pub fn purgeable(&self) -> Arc<dyn Fn() -> Option<u64> + Send + Sync> {
         let (shared, sole_voter) = (self.shared.clone(), self.sole_voter.clone());
@@ -176,27 +172,22 @@ impl LogReader {
             }
         };
         let mut bytes = vec![0; position.len as usize];
-        file.read_exact_at(&mut bytes, u64::from(position.offset))?;
-        let place = || {
-            format!(
-                "{} offset {}",
-                self.directory.path_of(position.segment).display(),
-                position.offset
-            )
+        let damaged = |reason: &dyn Display| {
+            let file = self.directory.path_of(position.segment);
+            let damage = Damage::log(&file, position.offset.into(), reason);
+            self.shared.damage.get_or_init(|| damage.clone());
+            io::Error::other(damage)
         };
-        let framed = Framed::at(&Bytes::from(bytes), 0, position.segment).ok_or_else(|| {
-            io::Error::other(format!("the log is damaged: {}: bad checksum", place()))
-        })?;
+        match file.read_exact_at(&mut bytes, position.offset.into()) {
+            Err(error) if is_bad_block(&error) => return Err(damaged(&error)),
+            read => read?,
+        }
+        let framed = Framed::at(&Bytes::from(bytes), 0, position.segment)
+            .ok_or_else(|| damaged(&"bad checksum"))?;
         match framed.decode() {
             Ok(Record::Entry(entry)) => Ok(entry),
-            Ok(_) => Err(io::Error::other(format!(
-                "the log is damaged: {}: not an entry",
-                place()
-            ))),
-            Err(error) => Err(io::Error::other(format!(
-                "the log is damaged: {}: {error}",
-                place()
-            ))),
+            Ok(_) => Err(damaged(&"not an entry")),
+            Err(error) => Err(damaged(&error)),
         }
     }
 

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::codec::DecodeError;
+use crate::damage::Damage;
 
 /// The column families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,9 @@ impl Family {
 pub enum EngineError {
     #[error("{0}")]
     Io(String),
+    /// A file is missing, fails its checksum, or is on a bad block.
+    #[error("{0}")]
+    Unreadable(String),
     #[error("the state database holds a damaged row in {family}: {source}")]
     Damaged {
         family: &'static str,
@@ -57,6 +61,14 @@ pub enum EngineError {
 }
 
 impl EngineError {
+    /// None if the stored data is not the cause.
+    pub fn damage(&self) -> Option<Damage> {
+        match self {
+            Self::Io(_) => None,
+            Self::Unreadable(_) | Self::Damaged { .. } => Some(Damage::State(self.to_string())),
+        }
+    }
+
     pub fn damaged(family: Family) -> impl FnOnce(DecodeError) -> EngineError {
         move |source| EngineError::Damaged {
             family: family.name(),

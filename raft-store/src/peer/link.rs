@@ -12,6 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::frame::Kind;
@@ -179,6 +180,7 @@ impl Peers {
                 metrics: self.metrics.clone(),
                 state: Mutex::default(),
                 asked: watch::Sender::new(0),
+                responded: Mutex::default(),
                 excluded: self.excluded.clone(),
             })
         });
@@ -234,6 +236,8 @@ pub struct Link {
     state: Mutex<State>,
     /// The newest index that the member must wait for before it serves a read.
     pub asked: watch::Sender<u64>,
+    /// When the member last responded to a heartbeat.
+    responded: Mutex<Option<Instant>>,
     excluded: watch::Sender<Option<Rejection>>,
 }
 
@@ -430,6 +434,12 @@ impl Link {
     pub fn note_round_trip(&self, took: Duration) {
         let metrics = self.metrics.of_peer(self.id);
         metrics.round_trips.observe(took.as_secs_f64());
+        *self.responded.lock() = Some(Instant::now());
+    }
+
+    /// When the last of those calls ended.
+    pub fn last_response(&self) -> Option<Instant> {
+        *self.responded.lock()
     }
 
     /// Calls and waits for the response.

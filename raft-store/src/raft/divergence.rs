@@ -7,7 +7,7 @@ use crate::planted::{Bug, planted};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
-    /// This is certain, even if the leader has been deposed.
+    /// The log is shorter than it was, and contradicts nothing. This is certain, even if the leader has been deposed.
     #[error(
         "the data went back in time: the log ends at entry {last}, but the member had acknowledged entry {acknowledged}"
     )]
@@ -44,15 +44,13 @@ pub fn compare(
     let durable =
         (known.durable.repair_number == follower.repair_number).then_some(known.durable.index);
     let acknowledged = matched.max(durable).unwrap_or(0);
-    if follower.condition == Condition::Normal
+    let is_reverted = follower.condition == Condition::Normal
         && their_last < acknowledged
-        && !planted(Bug::IgnoreReversion)
-    {
-        return Some(Finding::Reverted {
-            last: their_last,
-            acknowledged,
-        });
-    }
+        && !planted(Bug::IgnoreReversion);
+    let reverted = is_reverted.then_some(Finding::Reverted {
+        last: their_last,
+        acknowledged,
+    });
     let differs = |theirs: &EntryMark, must_have: bool| match entry(theirs.id.index) {
         Some(ours) if ours.id == theirs.id => {
             theirs.origin.is_some() && theirs.origin != ours.origin
@@ -72,9 +70,10 @@ pub fn compare(
         .last
         .filter(|mark| second_leader || differs(mark, mark.id.leader_id.term == term));
     let wrong = committed.or(tail).filter(|_| !planted(Bug::KeepDiverged));
-    wrong.map(|mark| Finding::Diverged {
+    let diverged = wrong.map(|mark| Finding::Diverged {
         index: mark.id.index,
-    })
+    });
+    diverged.or(reverted)
 }
 
 /// Whether no log can hold both entries: terms never fall along a log.
@@ -116,6 +115,7 @@ mod tests {
             ("an uncommitted tail", 3, (2, 9, 7), (3, 30, 8), 0, None),
             ("truncated since", 5, (2, 9, 7), (5, 12, 8), 15, None),
             ("reverted", 2, (2, 8, 7), (2, 9, 7), 15, reverted),
+            ("both", 2, (2, 12, 7), (2, 12, 7), 15, diverged(12)),
             ("another term", 2, (2, 12, 7), (2, 12, 7), 0, diverged(12)),
             (
                 "a later term than what is purged",

@@ -161,7 +161,8 @@ impl Election {
     }
 
     pub fn may_stand(&self) -> bool {
-        self.prober.integrity.may_vote() && !awaits_move(&self.prober)
+        let own = &self.prober.integrity;
+        own.may_vote() && own.may_lead(own.log.last()) && !awaits_move(&self.prober)
     }
 
     /// Whether the leader, which may be this member, was in contact within half an election timeout.

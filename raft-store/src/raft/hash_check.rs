@@ -14,13 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use super::prober::Prober;
 use super::query::Query;
-use super::relocation::has_spare_voter;
 use super::service::hash_kv;
 use super::state_machine::Applied;
 use crate::mvcc::engine::{Family, Step};
 use crate::peer::Lane;
 use crate::planted::{Bug, planted};
-use crate::repair::{Defect, is_damage};
+use crate::repair::Defect;
 use crate::store::read_index::ReadIndex;
 use crate::threads::spawn_blocking;
 use crate::{Error, limits};
@@ -94,19 +93,32 @@ impl HashCheck {
             while own.repairs.is_pending() || self.reads.wait().await.is_err() {
                 sleep(limits::HEARTBEAT).await;
             }
+            let voters = self.prober.voters();
             let is_confirmed = self.check().await;
             own.verified.send_replace(!own.is_ending());
-            sleep(if is_confirmed {
-                interval
-            } else {
-                retry.min(interval)
-            })
-            .await;
             retry = if is_confirmed {
+                sleep(interval).await;
+                FIRST_RETRY
+            } else if timeout(retry.min(interval), self.dispute_may_end(voters))
+                .await
+                .is_ok()
+            {
                 FIRST_RETRY
             } else {
                 interval.min(2 * retry)
             };
+        }
+    }
+
+    /// Returns once a voter has come or gone during a dispute. No member gets a copy of the data until that has ended.
+    async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
+        loop {
+            sleep(limits::PROBE_INTERVAL).await;
+            if self.prober.integrity.hash_mismatch.load(Ordering::Relaxed)
+                && self.prober.voters() != voters
+            {
+                return;
+            }
         }
     }
 
@@ -117,7 +129,7 @@ impl HashCheck {
         let outcome = self.compare(view).await;
         match &outcome {
             Ok(Outcome::Confirmed) => own.hash_mismatch.store(false, Ordering::Relaxed),
-            Ok(Outcome::Outvoted) if planted(Bug::KeepDiverged) => {}
+            Ok(Outcome::Outvoted) if planted(Bug::KeepDiverged) || planted(Bug::NoDefences) => {}
             Ok(Outcome::Outvoted) => own.end_for_repair(
                 Defect::Wrong,
                 &format!(
@@ -132,9 +144,7 @@ impl HashCheck {
                 own.hash_mismatch.store(true, Ordering::Relaxed);
             }
             Ok(Outcome::Unknown) => {}
-            Err(error) if is_damage(error) && has_spare_voter(&self.prober.raft) => {
-                own.end_for_repair(Defect::Unreadable, &error.to_string())
-            }
+            // The engine remembers damage, and the watchdog acts on it.
             Err(error) => tracing::error!(%error, "failed to verify this member's data"),
         }
         outcome == Ok(Outcome::Confirmed)

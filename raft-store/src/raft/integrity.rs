@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::query::{Condition, LogSummary};
-use super::relocation::has_spare_voter;
 use super::state_machine::{Applied, StateMachine};
 use super::types::{LogId, TypeConfig};
-use crate::disk::{Disk, is_disk_full};
-use crate::log::{EntryMark, LogHandle};
+use crate::Config;
+use crate::damage::Damage;
+use crate::disk::Disk;
+use crate::log::LogHandle;
 use crate::planted::{Bug, planted};
 use crate::repair::{Defect, Repairs};
 use crate::threads::spawn_blocking;
-use crate::{Config, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -31,8 +31,10 @@ pub struct Integrity {
     pub peer_urls: Vec<String>,
     pub may_move: bool,
     pub hash_mismatch: AtomicBool,
-    /// Damage of the state that the member goes on with, because the others have no majority without it.
-    pub damage: Mutex<Option<String>>,
+    /// Damage of the state that the member goes on with, until it can be repaired.
+    pub damage: Mutex<Option<Damage>>,
+    /// An entry that was committed when a leader found that this member had gone back in time.
+    known_committed: Mutex<Option<LogId>>,
     /// The first comparison of hashes is over, and has not ended the member.
     pub verified: watch::Sender<bool>,
     /// Why the member has to end.
@@ -53,6 +55,7 @@ impl Integrity {
             may_move: config.peer_urls_may_change,
             hash_mismatch: AtomicBool::new(false),
             damage: Mutex::default(),
+            known_committed: Mutex::default(),
             verified: watch::Sender::new(false),
             ending: watch::Sender::new(None),
             is_ending: AtomicBool::new(false),
@@ -63,6 +66,36 @@ impl Integrity {
         (!self.repairs.is_pending() || planted(Bug::VoteDuringRepair))
             && !self.is_ending()
             && self.disk.hung().is_none()
+    }
+
+    /// Whether a log that ends at `last` may be a leader's. Raft compares it with this member's own log, which proves too little
+    /// after a reversion.
+    pub fn may_lead(&self, last: Option<LogId>) -> bool {
+        last >= *self.known_committed.lock()
+    }
+
+    /// A leader has found that this member lost entries, and sends them again.
+    pub async fn note_reversion(&self, cause: String, committed: Option<LogId>) {
+        let last = self.log.last();
+        let is_news = {
+            let mut known = self.known_committed.lock();
+            let is_news = last >= *known;
+            *known = committed.max(*known);
+            is_news
+        };
+        if is_news {
+            tracing::warn!(
+                cause,
+                "this member has lost entries, and gets them from the leader"
+            );
+            self.record(cause).await;
+        }
+    }
+
+    /// The damage that a read or a write of the log or the state has met.
+    pub fn damage_met(&self, view: &ArcSwap<Applied>) -> Option<Damage> {
+        let of_state = view.load().snapshot.engine().damage().cloned();
+        of_state.or_else(|| self.log.damage().cloned())
     }
 
     /// Whether the member knows that its data is wrong, or that another process is the member.
@@ -84,12 +117,7 @@ impl Integrity {
 
     pub fn summary(&self, raft: &Raft) -> LogSummary {
         let committed = raft.data_metrics().borrow_watched().local_committed;
-        let mark = |id: LogId| {
-            self.log
-                .mark(id.index)
-                .filter(|mark| mark.id == id)
-                .unwrap_or(EntryMark { id, origin: None })
-        };
+        let mark = |id| self.log.mark_of(id);
         LogSummary {
             condition: if self.repairs.is_pending() {
                 Condition::Repairing
@@ -104,64 +132,11 @@ impl Integrity {
         }
     }
 
-    /// Checks every second that the member's files are still there, and that no read has found the state damaged. Never returns.
-    pub async fn watch_files(&self, raft: &Raft, view: &ArcSwap<Applied>) {
-        loop {
-            tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
-            let (log, repairs) = (self.log.clone(), self.repairs.clone());
-            let has_others = self.log.durable_commit() > 0 && raft.voter_ids().count() > 1;
-            let check = move || {
-                repairs.forget_deleted();
-                if has_others {
-                    repairs.note_other_members();
-                }
-                log.restore_deleted()
-            };
-            match spawn_blocking(check).await {
-                Ok(Ok(true)) => self.record_restored().await,
-                Ok(Err(error)) if is_disk_full(&error) => {
-                    tracing::error!(%error, "files of the Raft log were deleted: free up space, so that they can be written back")
-                }
-                Ok(Err(error)) => {
-                    self.end_for_repair(Defect::Unreadable, &format!("the log is damaged: {error}"))
-                }
-                Ok(Ok(false)) | Err(_) => {}
-            }
-            let repairs = self.repairs.clone();
-            let deleted = spawn_blocking(move || repairs.check_directory())
-                .await
-                .unwrap_or_default();
-            match deleted.or_else(|| view.load().snapshot.engine().damage().cloned()) {
-                Some(damage) if has_spare_voter(raft) => {
-                    self.end_for_repair(Defect::Unreadable, &damage)
-                }
-                damage => *self.damage.lock() = damage,
-            }
-            self.flush_members(raft).await;
-        }
-    }
-
-    async fn record_restored(&self) {
-        const CAUSE: &str =
-            "files of the Raft log (*.log) were deleted, and were written back from the open files";
-        tracing::error!("{CAUSE}; they hold the store's data and must not be deleted");
+    /// Records a repair that replaced no data.
+    pub async fn record(&self, cause: String) {
         let repairs = self.repairs.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || repairs.record_local(CAUSE)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || repairs.record_local(&cause)).await {
             tracing::warn!(%error, "failed to record a repair");
-        }
-    }
-
-    /// Flushes the state after a change of members. A start without the log then sees that there was one, and who can repair it.
-    async fn flush_members(&self, raft: &Raft) {
-        let is_due = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let changed = *metrics.committed_membership_config.log_id();
-            metrics.snapshot < changed && changed <= metrics.last_applied
-        };
-        if is_due && self.disk.has_space_for(limits::DISK_RESERVE_BYTES) {
-            // It fails only once Raft has stopped.
-            let _ = raft.trigger().snapshot().await;
         }
     }
 }

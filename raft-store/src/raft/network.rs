@@ -183,7 +183,11 @@ impl RaftNetworkV2<C> for Peer {
         };
         tokio::select! {
             sent = transfer::send(&self.link, &self.verifier, vote, source) => sent.map_err(|error| {
-                tracing::warn!(member = format_args!("{:x}", self.link.id), %error, "failed to send a snapshot to a peer");
+                let member = format!("{:x}", self.link.id);
+                match &error {
+                    PeerError::Failed(Error::NoSpace) => tracing::warn!(member, "a peer lacks the disk space for a snapshot"),
+                    error => tracing::warn!(member, %error, "failed to send a snapshot to a peer"),
+                }
                 self.ends().error(&error, option.hard_ttl()).into()
             }),
             closed = cancel => Err(closed.into()),

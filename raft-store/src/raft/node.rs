@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::ArcSwap;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -29,16 +30,17 @@ use super::prober::Prober;
 use super::reconfigure::Reconfigure;
 use super::relocation::keep_address;
 use super::service::{Accepted, PeerService};
-use super::state_machine::StateMachine;
+use super::state_machine::{Applied, StateMachine};
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
+use super::watchdog::watch_files;
 use super::witness::yield_leadership;
 use crate::config::{Config, OpenError, Options};
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Service, Timers, listen, serve_all};
 use crate::planted::{Bug, planted};
-use crate::repair::{Defect, is_damage};
+use crate::repair::Defect;
 use crate::store::driver::Driver;
 use crate::store::leader_leases::LeaderLeases;
 use crate::store::lessor::Lessor;
@@ -166,7 +168,7 @@ async fn run(
 ) -> Option<String> {
     let proposals = parts.proposals.clone();
     let leads = parts.leads.clone();
-    let integrity = parts.integrity.clone();
+    let (integrity, view) = (parts.integrity.clone(), parts.leases.view.clone());
     let mut ending = integrity.ending.subscribe();
     let (running, mut work) = match Box::pin(start(parts, storage, published)).await {
         Ok(started) => started,
@@ -186,7 +188,7 @@ async fn run(
         }
         why = ending.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()),
         // Whichever ends first.
-        _ = work.join_next() => Some(why_stopped(&raft, &integrity)),
+        _ = work.join_next() => Some(why_stopped(&raft, &integrity, &view)),
     };
     if let Some(why) = &why {
         tracing::error!(%why, "this store member is stopping");
@@ -201,12 +203,12 @@ async fn run(
 }
 
 /// If damaged data has stopped Raft, the next start repairs it.
-fn why_stopped(raft: &Raft, integrity: &Integrity) -> String {
+fn why_stopped(raft: &Raft, integrity: &Integrity, view: &ArcSwap<Applied>) -> String {
     let Err(error) = raft.metrics().borrow_watched().running_state.clone() else {
         return "Raft has stopped".to_owned();
     };
-    if is_damage(&error) {
-        integrity.end_for_repair(Defect::Unreadable, &error.to_string());
+    if let Some(damage) = integrity.damage_met(view) {
+        integrity.end_for_repair(Defect::Unreadable, &damage.to_string());
     }
     format!("Raft has stopped: {error}")
 }
@@ -289,9 +291,7 @@ async fn verify(
     let prober = &service.prober;
     tokio::join!(
         prober.run(),
-        prober
-            .integrity
-            .watch_files(&prober.raft, &service.leases.view),
+        watch_files(prober, &service.leases.view),
         keep_address(prober, &attributes, leadership),
         service.hash_check.run(options.hash_check_interval),
     );
@@ -369,7 +369,7 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
         heartbeat_interval: response_timeout,
         election_timeout_min: vote_timeout,
         election_timeout_max: vote_timeout + 1,
-        // A member that is repaired begins with an empty log. `Verifier` holds back any other whose log went back.
+        // A member that is repaired begins with an empty log, and one that went back in time catches up.
         allow_log_reversion: Some(!planted(Bug::IgnoreReversion)),
         // Checkpoints follow the log's size, not its number of entries.
         snapshot_policy: SnapshotPolicy::Never,

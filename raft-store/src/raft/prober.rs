@@ -17,6 +17,7 @@ use super::query::{Durable, Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
 use crate::peer::{Lane, PeerError, Peers};
+use crate::repair::policy::Prospect;
 use crate::{Health, MemberHealth, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -31,6 +32,8 @@ pub struct Prober {
 #[derive(Default)]
 struct Probed {
     responds: bool,
+    /// When the last probe failed.
+    failed: Option<Instant>,
     /// Empty for a member of version 0.3.
     report: Report,
     /// The most that it has reported.
@@ -41,6 +44,20 @@ struct Probed {
 }
 
 impl Probed {
+    /// Whether it votes, and could send its state to another member.
+    fn is_healthy(&self) -> bool {
+        let report = &self.report;
+        let is_repairing = report
+            .repairs
+            .iter()
+            .any(|repair| repair.finished_unix_seconds.is_none());
+        self.responds
+            && !is_repairing
+            && !report.damaged
+            && !report.hash_mismatch
+            && report.disk_hung.is_none()
+    }
+
     /// `committed` is the cluster's commit index from before the probe.
     fn update(&mut self, report: Report, committed: u64) {
         if report.durable.repair_number != self.durable.repair_number
@@ -112,7 +129,7 @@ impl Prober {
                     ..Probed::default()
                 }
             }
-            Err(_) => member.responds = false,
+            Err(_) => (member.responds, member.failed) = (false, Some(Instant::now())),
         }
         id
     }
@@ -152,6 +169,8 @@ impl Prober {
             },
             disk_hung: own.disk.hung(),
             hash_mismatch: own.hash_mismatch.load(Ordering::Relaxed),
+            damaged: own.damage.lock().is_some(),
+            missing_bytes: own.disk.missing_bytes(),
             repairs: own.repairs.list(),
             caller_urls: members.log_id().zip(urls),
         }
@@ -164,6 +183,37 @@ impl Prober {
             .get(&id)
             .map(|member| member.durable)
             .unwrap_or_default()
+    }
+
+    /// Whether the other voters could repair this member now.
+    pub fn prospect_of_repair(&self) -> Prospect {
+        let (voters, members) = (Vec::from_iter(self.raft.voter_ids()), self.members.lock());
+        let others = voters.iter().filter(|id| **id != self.peers.me.member);
+        let healthy = others.filter(|id| members.get(id).is_some_and(Probed::is_healthy));
+        Prospect::among(healthy.count(), voters.len())
+    }
+
+    /// Whether any member that responds has found hashes that differ, without a majority for one of them.
+    pub fn hashes_are_disputed(&self) -> bool {
+        let members = self.members.lock();
+        self.integrity.hash_mismatch.load(Ordering::Relaxed)
+            || members
+                .values()
+                .any(|member| member.responds && member.report.hash_mismatch)
+    }
+
+    /// The members that have reported a state which they cannot read completely.
+    pub fn damaged(&self) -> Vec<u64> {
+        let members = self.members.lock();
+        let damaged = members.iter().filter(|(_, member)| member.report.damaged);
+        damaged.map(|(id, _)| *id).collect()
+    }
+
+    /// Each voter, and whether it responds.
+    pub fn voters(&self) -> Vec<(u64, bool)> {
+        let (voters, members) = (Vec::from_iter(self.raft.voter_ids()), self.members.lock());
+        let responds = |id| (id, members.get(&id).is_some_and(|member| member.responds));
+        voters.into_iter().map(responds).collect()
     }
 
     /// The highest commit index among the members that respond.
@@ -204,13 +254,15 @@ impl Prober {
         let me = self.peers.me.member;
         let (own, unknown) = (self.report(me), Probed::default());
         let health = |id| {
-            let round_trip = self.peers.link(id).round_trip();
+            let link = self.peers.link(id);
+            let (round_trip, responded) = (link.round_trip(), link.last_response());
             let members = self.members.lock();
             let member = members.get(&id).unwrap_or(&unknown);
             let report = if id == me { &own } else { &member.report };
             MemberHealth {
                 id,
-                responds: id == me || member.responds,
+                // A member that has just started replicates and serves before the next probe is due.
+                responds: id == me || member.responds || responded > member.failed,
                 round_trip,
                 lag_entries: member.lag_entries,
                 lag: member
@@ -218,6 +270,7 @@ impl Prober {
                     .map_or(Duration::ZERO, |(_, since)| since.elapsed()),
                 disk_hung: report.disk_hung,
                 hash_mismatch: report.hash_mismatch,
+                missing_bytes: report.missing_bytes,
                 repairs: report.repairs.clone(),
             }
         };

@@ -31,6 +31,12 @@ pub enum Query {
         cause: String,
     },
     Repair(RepairOrder),
+    /// The member has lost entries that it had acknowledged, and the leader sends them again. Version 0.4 passes over this.
+    CatchUp {
+        cause: String,
+        /// The leader's newest committed entry.
+        committed: Option<LogId>,
+    },
 }
 
 /// A leader lets a waiting member begin its repair. A majority without that member has just confirmed the leader.
@@ -39,6 +45,9 @@ pub struct RepairOrder {
     pub vote: Vote,
     /// The leader's last entry. Nothing that the member acknowledged, and that still counts, comes after it.
     pub goal: Option<LogId>,
+    /// The member's old data holds an entry that contradicts the leader's history.
+    #[serde(default)]
+    pub diverged: bool,
 }
 
 /// The response to a probe. It needs neither the disk nor Raft's core.
@@ -53,6 +62,11 @@ pub struct Report {
     pub durable: Durable,
     pub disk_hung: Option<Duration>,
     pub hash_mismatch: bool,
+    /// It runs with a state that it cannot read completely.
+    #[serde(default)]
+    pub damaged: bool,
+    #[serde(default)]
+    pub missing_bytes: u64,
     pub repairs: Vec<Repair>,
     /// The entry of the committed membership, and the caller's peer URLs in it.
     pub caller_urls: Option<(LogId, Vec<String>)>,

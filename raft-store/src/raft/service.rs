@@ -96,8 +96,8 @@ impl Service for PeerService {
             Kind::Vote | Kind::PreVote | Kind::TransferLeader if !integrity.may_vote() => {
                 Err(Error::Unhealthy)
             }
-            Kind::Vote => json(&self.election.vote(parse(&body)?).await?),
-            Kind::PreVote => json(&self.pre_vote(parse(&body)?).await?),
+            Kind::Vote => json(&self.election.vote(self.candidate(&body)?).await?),
+            Kind::PreVote => json(&self.pre_vote(self.candidate(&body)?).await?),
             Kind::TransferLeader => {
                 let response = self.raft.handle_transfer_leader(parse(&body)?).await;
                 json(&response.map_err(|_| Error::Stopped)?)
@@ -132,19 +132,9 @@ impl Service for PeerService {
                 }
                 json(&self.introduce())
             }
-            Kind::SnapshotBegin | Kind::SnapshotChunk if self.disk.status().is_low => {
-                no_space(limits::DISK_LOOK_INTERVAL).await
+            Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
+                self.receive_snapshot(kind, body).await
             }
-            Kind::SnapshotBegin => self.incoming.begin(body).await,
-            Kind::SnapshotChunk => self.incoming.chunk(body).await,
-            // A failure to build the state from it would end the member.
-            Kind::SnapshotEnd => match self
-                .disk
-                .has_space_for(2 * self.incoming.received_bytes().await)
-            {
-                true => self.incoming.end(&self.raft, body).await,
-                false => no_space(limits::DISK_LOOK_INTERVAL).await,
-            },
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
         }
     }
@@ -174,6 +164,38 @@ impl PeerService {
                 json(&())
             }
             Query::Repair(_) => json(&false),
+            Query::CatchUp { cause, committed } => {
+                integrity.note_reversion(cause, committed).await;
+                json(&())
+            }
+        }
+    }
+
+    /// A request for a vote, unless the candidate lacks an entry that is known to be committed.
+    fn candidate(&self, body: &[u8]) -> Result<VoteRequest, Error> {
+        let request: VoteRequest = parse(body)?;
+        match self.prober.integrity.may_lead(request.last_log_id) {
+            true => Ok(request),
+            false => Err(Error::Unhealthy),
+        }
+    }
+
+    async fn receive_snapshot(&self, kind: Kind, body: Bytes) -> Reply {
+        // A failure to build the state from the file would end the member.
+        let to_build = 2 * self.incoming.received_bytes().await;
+        let has_space = match kind {
+            Kind::SnapshotEnd => self.disk.require_space(to_build),
+            _ if self.disk.status().is_low => {
+                self.disk.require_space(to_build + self.disk.enough().bytes);
+                false
+            }
+            _ => true,
+        };
+        match kind {
+            _ if !has_space => no_space(limits::DISK_LOOK_INTERVAL).await,
+            Kind::SnapshotBegin => self.incoming.begin(body).await,
+            Kind::SnapshotChunk => self.incoming.chunk(body).await,
+            _ => self.incoming.end(&self.raft, body).await,
         }
     }
 

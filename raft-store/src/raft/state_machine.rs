@@ -300,7 +300,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = item?;
             responders.extend(responder);
             self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut responses)
-                .map_err(io::Error::other)?;
+                .map_err(|error| io::Error::other(self.engine.note(error)))?;
         }
         if let Some(applied) = self.applied {
             match self.commit(applied).await {

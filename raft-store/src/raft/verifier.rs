@@ -1,5 +1,5 @@
 //! A leader verifies each process before it sends it anything, once for each connection and term (ADR 0095). Data cannot be
-//! exchanged under a member without its connections ending. So a member with wrong data never counts towards a majority.
+//! exchanged under a member without its connections ending. So a member with another history never counts towards a majority.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -8,21 +8,24 @@ use std::sync::{Arc, OnceLock};
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
+use serde::de::IgnoredAny;
 
-use super::divergence::{Acknowledged, Finding, compare};
+use super::divergence::{Acknowledged, compare};
 use super::prober::Prober;
 use super::query::{Condition, LogSummary, Query, RepairOrder};
 use super::relocation::move_is_uncommitted;
 use super::types::Vote;
 use crate::limits::PEER_RESPONSE_TIMEOUT;
 use crate::peer::{Connection, PeerError};
+use crate::planted::{Bug, planted};
+use crate::repair::policy::{Admission, Follower, admit};
 
 #[derive(Default)]
 pub struct Verifier {
     /// Set once Raft runs, which needs the network first.
     pub prober: OnceLock<Arc<Prober>>,
-    /// The last finding that was logged about each member.
-    logged: Mutex<BTreeMap<u64, Finding>>,
+    /// The last decision about each member. A lasting one is logged once.
+    decided: Mutex<BTreeMap<u64, Admission>>,
 }
 
 /// Why nothing may be sent.
@@ -47,7 +50,7 @@ impl Verifier {
         vote: Vote,
     ) -> Result<(), Unverified> {
         let term = vote.leader_id.term;
-        if connection.verified_term.load(Ordering::Relaxed) != term {
+        if connection.verified_term.load(Ordering::Relaxed) != term && !planted(Bug::NoDefences) {
             Box::pin(self.inspect(member, connection, vote)).await?;
             connection.verified_term.store(term, Ordering::Relaxed);
         }
@@ -75,44 +78,95 @@ impl Verifier {
         if (summary.may_move || awaits_repair) && move_is_uncommitted(&prober.raft, member) {
             return Err(held_back("its new address is not committed yet"));
         }
-        if awaits_repair {
-            let order = Query::Repair(RepairOrder {
-                vote,
-                goal: log.last(),
-            });
-            if is_confirmed(prober, vote).await {
-                order.ask::<bool>(connection, PEER_RESPONSE_TIMEOUT).await?;
-            }
-            return Err(held_back("it waits for its repair"));
-        }
         let last = log.last().map_or(0, |id| id.index);
-        let Some(finding) = compare(
-            vote,
-            log.purged(),
-            last,
-            |index| log.mark(index),
-            known,
-            &summary,
-        ) else {
-            return Ok(());
+        let follower = Follower {
+            finding: compare(
+                vote,
+                log.purged(),
+                last,
+                |index| log.mark(index),
+                known,
+                &summary,
+            ),
+            awaits_repair,
+            needs_copy: summary.last.is_none_or(|mark| Some(mark.id) < log.purged()),
         };
-        let is_certain =
-            matches!(finding, Finding::Reverted { .. }) || is_confirmed(prober, vote).await;
-        if !is_certain && summary.term() > vote.leader_id.term {
-            return Err(Unverified::HigherVote(Vote::new(summary.term(), member)));
-        }
-        let id = format!("{member:x}");
-        if is_certain {
-            tracing::warn!(member = id, %finding, "a member needs a repair");
-            Query::Stop {
-                cause: finding.to_string(),
+        let admission = admit(follower, prober.hashes_are_disputed());
+        let is_news = self.decided.lock().insert(member, admission) != Some(admission);
+        let call = Call {
+            prober,
+            connection,
+            member,
+            vote,
+            is_news,
+        };
+        call.carry_out(admission, summary.term()).await
+    }
+}
+
+/// The leader of `vote` in contact with one member.
+struct Call<'a> {
+    prober: &'a Prober,
+    connection: &'a Connection,
+    member: u64,
+    vote: Vote,
+    /// The decision about the member differs from the last one.
+    is_news: bool,
+}
+
+impl Call<'_> {
+    async fn carry_out(&self, admission: Admission, their_term: u64) -> Result<(), Unverified> {
+        let (prober, vote, id) = (self.prober, self.vote, format!("{:x}", self.member));
+        match admission {
+            Admission::Replicate => Ok(()),
+            Admission::CatchUp(finding) => {
+                if self.is_news {
+                    tracing::warn!(member = id, %finding, "a member has lost entries, and catches up");
+                }
+                let cause = finding.to_string();
+                let committed = prober.raft.data_metrics().borrow_watched().local_committed;
+                self.send(Query::CatchUp { cause, committed }).await
             }
-            .ask::<()>(connection, PEER_RESPONSE_TIMEOUT)
-            .await?;
-        } else if self.logged.lock().insert(member, finding) != Some(finding) {
-            tracing::error!(member = id, %finding, "a member's history differs from this one's; start the other members, so that a majority can decide");
+            Admission::Repair { diverged } => {
+                let order = RepairOrder {
+                    vote,
+                    goal: prober.integrity.log.last(),
+                    diverged,
+                };
+                if is_confirmed(prober, vote).await {
+                    self.send(Query::Repair(order)).await?;
+                }
+                Err(held_back("it waits for its repair"))
+            }
+            Admission::Stop(finding) => {
+                if planted(Bug::StopReverted) || is_confirmed(prober, vote).await {
+                    tracing::warn!(member = id, %finding, "a member needs a repair");
+                    let cause = finding.to_string();
+                    self.send(Query::Stop { cause }).await?;
+                } else if their_term > vote.leader_id.term {
+                    return Err(Unverified::HigherVote(Vote::new(their_term, self.member)));
+                } else if self.is_news {
+                    tracing::error!(member = id, %finding, "a member's history differs from this one's; start the other members, so that a majority can decide");
+                }
+                Err(held_back(finding))
+            }
+            Admission::Withhold => {
+                if self.is_news {
+                    tracing::error!(
+                        member = id,
+                        "a member gets no copy of the data while the hashes differ; start all members, or remove the one that you distrust"
+                    );
+                }
+                Err(held_back("the members' hashes differ"))
+            }
         }
-        Err(held_back(finding))
+    }
+
+    async fn send(&self, query: Query) -> Result<(), Unverified> {
+        query
+            .ask::<IgnoredAny>(self.connection, PEER_RESPONSE_TIMEOUT)
+            .await?;
+        Ok(())
     }
 }
 

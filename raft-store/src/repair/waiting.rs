@@ -1,6 +1,7 @@
 //! A member with wrong data, before its repair. It runs no Raft, so it cannot vote, and it leaves its data as it is. It
 //! listens until a leader with a healthy majority finds it.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use super::policy::Action;
 use crate::Error;
 use crate::peer::{Kind, PeerListener, Peers, Reply, Service, serve_all};
-use crate::raft::query::{Condition, LogSummary, Query, RepairOrder, Report, json};
+use crate::raft::query::{LogSummary, Query, RepairOrder, Report, json};
 
-const FIRST_ADVICE: Duration = Duration::from_secs(15);
+const FIRST_ADVICE: Duration = Duration::from_secs(10);
 const ADVICE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Who has called lately.
@@ -28,23 +30,26 @@ pub enum Contact {
 
 struct Waiting {
     report: Report,
+    summary: LogSummary,
     /// A vote that the member gave, and has forgotten, can elect nobody after this.
     votes_expire: Instant,
     contact: Mutex<Contact>,
     orders: mpsc::Sender<RepairOrder>,
 }
 
-/// Waits for a leader's order. Meanwhile `goes_on` is asked from time to time; none once it says no.
+/// Waits for a leader's order. Meanwhile `next` is asked from time to time, and any other action than to wait ends the wait.
 pub async fn await_leader(
     listeners: Vec<Box<dyn PeerListener>>,
     peers: &Arc<Peers>,
     report: Report,
-    mut goes_on: impl FnMut(Contact) -> bool,
-) -> Option<RepairOrder> {
+    summary: LogSummary,
+    mut next: impl FnMut(Contact) -> Action,
+) -> ControlFlow<RepairOrder, Action> {
     let (orders, mut ordered) = mpsc::channel(1);
     let votes_expire = Instant::now() + peers.timers.vote_timeout();
     let waiting = Arc::new(Waiting {
         report,
+        summary,
         votes_expire,
         contact: Mutex::new(Contact::Nobody),
         orders,
@@ -52,22 +57,18 @@ pub async fn await_leader(
     let service: Arc<dyn Service> = waiting.clone();
     let mut servers = serve_all(listeners, peers, &service);
     let mut period = peers.timers.vote_timeout() + FIRST_ADVICE;
-    let order = loop {
-        match timeout(period, ordered.recv()).await {
-            Ok(order) => break order,
-            Err(_)
-                if goes_on(std::mem::replace(
-                    &mut *waiting.contact.lock(),
-                    Contact::Nobody,
-                )) =>
-            {
-                period = ADVICE_PERIOD
-            }
-            Err(_) => break None,
+    let outcome = loop {
+        if let Ok(Some(order)) = timeout(period, ordered.recv()).await {
+            break ControlFlow::Break(order);
+        }
+        let contact = std::mem::replace(&mut *waiting.contact.lock(), Contact::Nobody);
+        match next(contact) {
+            Action::AwaitRepair => period = ADVICE_PERIOD,
+            other => break ControlFlow::Continue(other),
         }
     };
     servers.shutdown().await;
-    order
+    outcome
 }
 
 #[async_trait]
@@ -81,10 +82,7 @@ impl Service for Waiting {
         });
         match Query::parse(from, kind, &body) {
             Some(Query::Report) => json(&self.report),
-            Some(Query::Log) if Instant::now() >= self.votes_expire => json(&LogSummary {
-                condition: Condition::AwaitsRepair,
-                ..LogSummary::default()
-            }),
+            Some(Query::Log) if Instant::now() >= self.votes_expire => json(&self.summary),
             Some(Query::Repair(order)) => json(&self.orders.try_send(order).is_ok()),
             _ => Err(Error::Corrupt),
         }

@@ -12,15 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{RestoreError, adopt_members};
 use crate::command::Command;
-use crate::data_dir::{DataDir, Identity, REPAIR};
-use crate::engine::Engine;
-use crate::log::{LogStorage, Offline, check_head};
+use crate::data_dir::{DataDir, Identity};
+use crate::engine::{Engine, copy_database};
+use crate::log::{LogStorage, Offline};
 use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::{alarm, range};
 use crate::raft::{LogId, MemberInfo, Membership, Payload, list_members, load_applied, log_id};
-use crate::repair::moved_aside;
-use crate::{KeyRange, KeyValue, Member, PutRequest, RangeRequest, limits};
+use crate::repair::policy::{Action, Prospect, Verdict, decide};
+use crate::repair::{inspect, moved_aside};
+use crate::{KeyRange, KeyValue, Member, OpenError, PutRequest, RangeRequest, limits};
 
 /// The row that holds the [`Predecessor`].
 const PREDECESSOR: &[u8] = b"predecessor";
@@ -61,40 +62,55 @@ pub struct StoppedMember {
     membership: Membership,
     last: LogId,
     term: u64,
-    /// A start would accept the data.
-    is_whole: bool,
+    /// Why a start would not accept the data.
+    defect: Option<String>,
     // After the engine, which is in it.
     data_dir: DataDir,
 }
 
 impl StoppedMember {
-    pub fn open(path: &Path) -> Result<Self, RestoreError> {
-        let no_member = || RestoreError::NoMember(path.to_owned());
-        if !path.is_dir() {
-            return Err(no_member());
+    /// Fails unless the member itself would start with this data, were it alone. Writes nothing.
+    pub fn verify(path: &Path) -> Result<(), RestoreError> {
+        let (found, _) = inspect(&lock(path)?)?;
+        if is_whole(&found.verdict) {
+            return Ok(());
         }
-        let data_dir = DataDir::open_existing(path)?.ok_or_else(no_member)?;
-        if let Some(old) = moved_aside(&data_dir) {
-            let old = old.display();
-            return Err(unexpected(format!("it is incomplete, because its repair is unfinished; use another member, or the old data in {old}")).into());
+        let mut error = match found.verdict {
+            Verdict::Unusable(damage) => damage.into(),
+            other => OpenError::State(other.cause().unwrap_or_default()),
+        };
+        if let OpenError::LogCorrupt { reason, .. } | OpenError::State(reason) = &mut error {
+            *reason = format!(
+                "{reason}. This data may lack acknowledged writes. Put missing files back, or use another member or a snapshot. To \
+                 go on with what can be read here, pass --accept-data-loss"
+            );
+        }
+        Err(error.into())
+    }
+
+    /// Opens what can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
+    pub fn open(path: &Path) -> Result<Self, RestoreError> {
+        let data_dir = lock(path)?;
+        let (found, log) = inspect(&data_dir)?;
+        if let (Verdict::Unusable(damage), None) = (&found.verdict, &found.members) {
+            return Err(OpenError::from(damage.clone()).into());
         }
         let failed = |source| RestoreError::Io {
             path: path.to_owned(),
             source,
         };
+        data_dir.sweep()?;
         let copy = data_dir.next_state().map_err(failed)?;
-        Engine::open(&data_dir.state(), limits::BLOCK_CACHE_BYTES)?.copy_to(&copy)?;
+        copy_database(&data_dir.state(), &copy).map_err(failed)?;
         let engine = Engine::open(&copy, limits::BLOCK_CACHE_BYTES)?;
-        let has_head = check_head(&data_dir.log()).is_ok();
-        let mut log = LogStorage::open_offline(&data_dir.log(), data_dir.identity.member_id)?;
-        let (last, membership) = replay(&engine, &mut log).map_err(failed)?;
+        let (last, membership) = replay(&engine, &log).map_err(failed)?;
         Ok(Self {
             mvcc: Mvcc::load(&engine)?,
             engine,
             membership,
             last,
-            is_whole: has_head && log.term() > 0 && !path.join(REPAIR).exists(),
-            term: log.term().max(last.leader_id.term),
+            defect: found.verdict.cause().filter(|_| !is_whole(&found.verdict)),
+            term: found.summary.term().max(last.leader_id.term),
             data_dir,
         })
     }
@@ -111,14 +127,21 @@ impl StoppedMember {
             let mut ids = members.nodes().map(|(id, info)| (*id, info.incarnation));
             ids.next() == Some((own, 0)) && ids.next().is_none()
         };
-        let flushed =
-            Engine::open_read_only(&data_dir.state()).and_then(|state| load_applied(&state));
-        if !flushed.is_ok_and(|(_, stored)| is_restored(stored.membership())) {
+        let flushed = Engine::open_read_only(&data_dir.state()).ok().flatten();
+        let stored = flushed.and_then(|state| load_applied(&state).ok());
+        drop(data_dir);
+        if !stored.is_some_and(|(_, stored)| is_restored(stored.membership()))
+            || Self::verify(path).is_err()
+        {
             return Ok(None);
         }
-        drop(data_dir);
         // The log may know better.
         Ok(Some(Self::open(path)?).filter(|member| is_restored(&member.membership)))
+    }
+
+    /// Why the data fails [`Self::verify`].
+    pub fn defect(&self) -> Option<&str> {
+        self.defect.as_deref()
     }
 
     pub fn cluster_id(&self) -> u64 {
@@ -217,13 +240,37 @@ impl StoppedMember {
     }
 }
 
+/// Locks a member's directory, unless it holds only a part of a repair.
+fn lock(path: &Path) -> Result<DataDir, RestoreError> {
+    let no_member = || RestoreError::NoMember(path.to_owned());
+    if !path.is_dir() {
+        return Err(no_member());
+    }
+    let data_dir = DataDir::open_existing(path)?.ok_or_else(no_member)?;
+    if let Some(old) = moved_aside(&data_dir) {
+        let old = old.display();
+        return Err(unexpected(format!("it is incomplete, because its repair is unfinished; use another member, or the old data in {old}")).into());
+    }
+    Ok(data_dir)
+}
+
+fn is_whole(verdict: &Verdict) -> bool {
+    decide(verdict, Prospect::Never) == Action::Run
+}
+
 /// Makes a surviving member's data a new cluster of one, with new ids. Everything that is in its log is kept, also
 /// what it does not know to be committed: it may have been acknowledged. Whether there was anything to do; a member
-/// that is alone already is left as it is, unless it has lost part of its log.
+/// that is alone already is left as it is. Data that fails [`StoppedMember::verify`] is refused.
 pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
+    StoppedMember::verify(path)?;
+    force_new_cluster_accepting_loss(path)
+}
+
+/// As [`force_new_cluster`], with whatever can be read of damaged or wrong data.
+pub fn force_new_cluster_accepting_loss(path: &Path) -> Result<bool, RestoreError> {
     let stopped = StoppedMember::open(path)?;
     let (own, members) = (stopped.own(), stopped.members());
-    if members == std::slice::from_ref(&own) && stopped.is_whole {
+    if members == std::slice::from_ref(&own) && stopped.defect.is_none() {
         return Ok(false);
     }
     let info = MemberInfo {
@@ -271,7 +318,7 @@ fn apply(
 }
 
 /// Applies all that the log holds; the id of its last entry, and the newest members.
-fn replay(engine: &Engine, log: &mut Offline) -> io::Result<(LogId, Membership)> {
+fn replay(engine: &Engine, log: &Offline) -> io::Result<(LogId, Membership)> {
     let failed = |error: EngineError| io::Error::other(error);
     let mut mvcc = Mvcc::load(engine).map_err(failed)?;
     let (applied, stored) = load_applied(engine).map_err(failed)?;

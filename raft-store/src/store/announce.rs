@@ -4,12 +4,12 @@
 use super::bootstrap::ask_all;
 use super::startup::Startup;
 use crate::peer::Peers;
-use crate::raft::{attributes, copy_message, move_is_rejected};
+use crate::raft::{Membership, attributes, copy_message, move_is_rejected};
 use crate::{Bootstrap, OpenError, limits};
 
 /// Has a new address registered. Returns only if this process can never be repaired.
-pub async fn announce(startup: &Startup, peers: &Peers) -> OpenError {
-    let (config, me, urls) = (&startup.config, peers.me, known_urls(startup));
+pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &Peers) -> OpenError {
+    let (config, me, urls) = (&startup.config, peers.me, known_urls(startup, members));
     let mut own = config.peer_urls.clone();
     own.sort();
     loop {
@@ -38,9 +38,9 @@ pub async fn announce(startup: &Startup, peers: &Peers) -> OpenError {
 }
 
 /// Where other members may be. The state may be unreadable, and the other sources outdated.
-fn known_urls(startup: &Startup) -> Vec<String> {
+fn known_urls(startup: &Startup, members: Option<&Membership>) -> Vec<String> {
     let mut urls = startup.options.known_peer_urls.clone();
-    if let Some(members) = startup.stored_members() {
+    if let Some(members) = members {
         urls.extend(members.nodes().flat_map(|(_, info)| info.peer_urls.clone()));
     }
     if let Bootstrap::Static { members, .. } | Bootstrap::Existing { members } =

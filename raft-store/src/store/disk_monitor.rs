@@ -70,7 +70,15 @@ impl DiskMonitor {
                     .await;
                 continue;
             }
-            tried.clear();
+            if self.prober.integrity.damage.lock().is_some() {
+                // It could not send its state to a member that needs it.
+                let mut unfit = self.disk.members(|notice| notice.is_low);
+                unfit.extend(self.prober.damaged());
+                self.hand_over("holds damaged data", unfit, &mut tried)
+                    .await;
+            } else {
+                tried.clear();
+            }
             if self.disk.measure() {
                 self.step_back(low_disk.get_or_insert_default()).await;
             } else {

@@ -34,9 +34,10 @@ impl Store {
         crate::raft::awaits_move(&self.inner.node.prober)
     }
 
-    /// What is wrong with this member's state, if the cluster has too few voters to repair it. Reads of a damaged part fail.
+    /// What is wrong with this member's state, while it cannot be repaired. Reads of a damaged part fail.
     pub fn damage(&self) -> Option<String> {
-        self.inner.node.prober.integrity.damage.lock().clone()
+        let damage = self.inner.node.prober.integrity.damage.lock();
+        damage.as_ref().map(ToString::to_string)
     }
 
     /// Whether the member has ended because its data is wrong. Opening it again repairs it.
@@ -65,7 +66,7 @@ impl Store {
 /// Name, help and value.
 type MemberGauge = (&'static str, &'static str, fn(&MemberHealth) -> f64);
 
-const GAUGES: [MemberGauge; 8] = [
+const GAUGES: [MemberGauge; 9] = [
     (
         "member_responds",
         "Whether the member responded to the last probe",
@@ -100,6 +101,11 @@ const GAUGES: [MemberGauge; 8] = [
         "member_repairing",
         "Whether the member waits for a repair or is being repaired",
         |member| member.is_repairing().into(),
+    ),
+    (
+        "member_diverged_data",
+        "Directories of old data on the member that may hold writes which the cluster lacks",
+        |member| member.diverged_data().count() as f64,
     ),
     (
         "member_last_repair_timestamp_seconds",

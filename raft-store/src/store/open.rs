@@ -23,42 +23,42 @@ use super::response_budget::ResponseBudget;
 use super::startup::Startup;
 use super::to_leader::ToLeader;
 use super::{Inner, Store, bootstrap, compaction};
+use crate::damage::DataError;
 use crate::data_dir::DataDir;
 use crate::disk::Disk;
 use crate::engine::{Engine, Snapshot};
 use crate::fatal::end_process;
-use crate::log::{LogStorage, check_head};
+use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
-use crate::mvcc::engine::EngineError;
 use crate::mvcc::rows::Rows;
-use crate::planted::{Bug, planted};
-use crate::raft::{
-    Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage, load_applied,
-};
+use crate::raft::{Applied, ApplyWatches, Integrity, Node, Outputs, Parts, StateMachine, Storage};
 use crate::repair::Repairs;
 use crate::watch::Hub;
 use crate::{Config, Leadership, Metrics, OpenError};
 
-/// Opens log and state, verifies that they belong together, and starts the member.
-pub async fn assemble(startup: &Startup) -> Result<Store, OpenError> {
+/// Opens log and state for writing, and starts the member. They must have been inspected, or begun by a repair.
+pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
+    data_dir.sweep()?;
     let engine = open_engine(&config, &data_dir).await?;
-    let (applied, _) = load_applied(&*engine).map_err(state)?;
-    let mvcc = Mvcc::load(&*engine).map_err(state)?;
+    let mvcc = Mvcc::load(&*engine)?;
     let shared = Shared::new(startup, &engine, &mvcc, &metrics);
     let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
     let state_machine =
-        StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())
-            .map_err(state)?;
+        StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())?;
     let (parts, log) = parts(startup, &shared, followed, &metrics).await?;
-    if !planted(Bug::TrustMissingLog) {
-        log.handle().check_continues(applied)?;
-    }
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
     let (leadership, sole_voter) = (parts.leadership.subscribe(), parts.sole_voter.clone());
-    let node = Node::start(parts, Storage { log, state_machine }).await?;
+    let integrity = parts.integrity.clone();
+    let typed = |error| match integrity.damage_met(&shared.view) {
+        Some(damage) => DataError::Damaged(damage),
+        None => DataError::Other(error),
+    };
+    let node = Node::start(parts, Storage { log, state_machine })
+        .await
+        .map_err(typed)?;
     let (cleaned, mut background) = shared.start_background(floor, &node, &metrics);
     let is_alone = sole_voter.load(Ordering::SeqCst) && !startup.repairs.is_pending();
     shared.disk.set_blocks_writes(is_low && is_alone);
@@ -279,14 +279,11 @@ impl Shared {
     }
 }
 
-async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>, OpenError> {
+async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>, DataError> {
     let (path, cache) = (data_dir.state(), config.block_cache_bytes);
     let engine = crate::threads::spawn_blocking(move || Engine::open(&path, cache)).await;
-    Ok(Arc::new(
-        engine
-            .map_err(|error| OpenError::State(error.to_string()))?
-            .map_err(state)?,
-    ))
+    let engine = engine.map_err(|error| OpenError::State(error.to_string()))?;
+    Ok(Arc::new(engine?))
 }
 
 /// The log of a cluster of one is committed by its leader: once it leads, everything is applied.
@@ -308,15 +305,8 @@ async fn open_log(
     let (metrics, due, sole) = (metrics.clone(), checkpoint_due.clone(), sole_voter.clone());
     let size = config.log_segment_bytes;
     let opened = crate::threads::spawn_blocking(move || {
-        if !planted(Bug::TrustMissingLog) {
-            check_head(&path)?;
-        }
         LogStorage::open(&path, size, member, metrics, due, sole)
     })
     .await;
     opened.map_err(|error| OpenError::Log(std::io::Error::other(error)))?
-}
-
-fn state(error: EngineError) -> OpenError {
-    OpenError::State(error.to_string())
 }

@@ -1,6 +1,7 @@
 //! What a start may have to do before the member serves: wait for disk space, or repair its data (ADR 0095).
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
@@ -8,13 +9,14 @@ use openraft::async_runtime::WatchReceiver;
 use super::announce::announce;
 use super::open::assemble;
 use super::{Store, bootstrap};
+use crate::damage::DataError;
 use crate::data_dir::{DataDir, Identity};
 use crate::disk::{is_disk_full, release_reserve_for_start};
-use crate::engine::Engine;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
+use crate::raft::LogId;
 use crate::raft::query::{RepairOrder, Report};
-use crate::raft::{LogId, Membership, load_applied};
-use crate::repair::{Contact, Defect, Repairs, await_leader, is_damage};
+use crate::repair::policy::{Action, Prospect, Verdict, decide};
+use crate::repair::{Contact, Defect, Inspection, Repairs, await_leader, inspect};
 use crate::threads::spawn_blocking;
 use crate::{Bootstrap, Config, Metrics, OpenError, Options, limits};
 
@@ -60,25 +62,19 @@ async fn try_open(config: Config, options: Options) -> Result<Store, OpenError> 
         data_dir,
         repairs,
     };
-    if let Some((defect, cause)) = startup.repairs.pending() {
-        if defect == Defect::Wrong
-            || startup
-                .stored_members()
-                .is_none_or(|members| members.voter_ids().count() > 2)
-        {
-            return startup
-                .repair(&cause, OpenError::State(cause.clone()))
-                .await;
+    let data_dir = startup.data_dir.clone();
+    let found = spawn_blocking(move || inspect(&data_dir).map(|(found, _)| found)).await;
+    let mut found = found.map_err(|error| OpenError::Log(error.into()))??;
+    loop {
+        if let Some(order) = startup.await_order(&found).await? {
+            return startup.repair(order).await;
         }
         startup.repairs.clear().map_err(unusable(&startup.config))?;
-    }
-    match assemble(&startup).await {
-        Err(error) if is_damage(&error) => {
-            let cause = error.to_string();
-            startup.repairs.note(Defect::Unreadable, &cause);
-            startup.repair(&cause, error).await
+        match assemble(&startup).await {
+            // Replaying the log reads blocks that the inspection has not.
+            Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
+            opened => return Ok(opened?),
         }
-        opened => opened,
     }
 }
 
@@ -92,29 +88,9 @@ impl Startup {
         }
     }
 
-    /// The members in the flushed state, if that can be read.
-    pub fn stored_members(&self) -> Option<Membership> {
-        let (applied, stored) =
-            load_applied(&Engine::open_read_only(&self.data_dir.state()).ok()?).ok()?;
-        applied.map(|_| stored.membership().clone())
-    }
-
-    /// Fails with `error` if there is no other member.
-    async fn repair(&self, cause: &str, mut error: OpenError) -> Result<Store, OpenError> {
-        let Some(order) = self.await_order(cause).await? else {
-            if let OpenError::LogCorrupt { reason, .. }
-            | OpenError::State(reason)
-            | OpenError::Raft(reason) = &mut error
-            {
-                *reason = format!(
-                    "{reason}. No other member can repair this one. {}",
-                    self.options.advice()
-                );
-            }
-            return Err(error);
-        };
+    async fn repair(&self, order: RepairOrder) -> Result<Store, OpenError> {
         let repairs = self.repairs.clone();
-        let moved = spawn_blocking(move || repairs.move_aside(order.vote)).await;
+        let moved = spawn_blocking(move || repairs.move_aside(order)).await;
         moved.map_err(|error| OpenError::Log(error.into()))??;
         let store = assemble(self).await?;
         let finished = tokio::select! {
@@ -133,18 +109,93 @@ impl Startup {
         Ok(store)
     }
 
-    async fn await_order(&self, cause: &str) -> Result<Option<RepairOrder>, OpenError> {
-        // The state does not say who the members are now if others have found it wrong.
-        let is_wrong = self
-            .repairs
-            .pending()
-            .is_some_and(|(defect, _)| defect == Defect::Wrong);
-        let mut has_others = is_wrong
-            .then_some(true)
-            .or_else(|| Some(self.stored_members()?.nodes().count() > 1));
-        if has_others == Some(false) || self.config.listen_peer_urls.is_empty() {
-            return Ok(None);
+    /// The prospect of a repair, before any other member is heard.
+    fn expected_prospect(&self, found: &Inspection) -> Prospect {
+        let me = self.data_dir.identity.member_id;
+        match (&found.verdict, &found.members) {
+            _ if self.config.listen_peer_urls.is_empty() => Prospect::Never,
+            // A wrong state does not say who the members are now.
+            (Verdict::Wrong(_), _) | (_, None) => Prospect::Now,
+            (_, Some(members)) if members.nodes().count() == 1 => Prospect::Never,
+            (_, Some(members)) => {
+                let others = members.voter_ids().filter(|id| *id != me);
+                Prospect::among(others.count(), members.voter_ids().count())
+            }
         }
+    }
+
+    /// Waits for the leader for as long as the policy says. None if the member runs with its data as it is.
+    async fn await_order(&self, found: &Inspection) -> Result<Option<RepairOrder>, OpenError> {
+        let Some(cause) = found.verdict.cause() else {
+            return Ok(None);
+        };
+        let mut action = decide(&found.verdict, self.expected_prospect(found));
+        let mut has_others = found.members.is_some()
+            || self.data_dir.identity.joined
+            || matches!(found.verdict, Verdict::Wrong(_));
+        let goes_on = |contact| {
+            has_others |= contact != Contact::Nobody;
+            let prospect = if has_others {
+                Prospect::Later
+            } else {
+                Prospect::Never
+            };
+            let next = decide(&found.verdict, prospect);
+            if next == Action::AwaitRepair {
+                self.explain_wait(&cause, contact);
+            }
+            next
+        };
+        if action == Action::AwaitRepair {
+            match self.listen_for_order(found, &cause, goes_on).await? {
+                ControlFlow::Break(order) => return Ok(Some(order)),
+                ControlFlow::Continue(next) => action = next,
+            }
+        }
+        if action == Action::Refuse {
+            return Err(self.beyond_repair(&found.verdict, cause));
+        }
+        tracing::warn!(
+            cause,
+            "no healthy majority can repair this member now: it goes on, and reads of a damaged part fail"
+        );
+        Ok(None)
+    }
+
+    fn explain_wait(&self, cause: &str, contact: Contact) {
+        match contact {
+            Contact::OldLeader => tracing::error!(
+                cause,
+                "the leader's version cannot repair this member: upgrade the leader, or remove this member and add it again"
+            ),
+            Contact::Nobody | Contact::Member => tracing::error!(
+                cause,
+                if_they_are_lost = self.options.advice(),
+                "no leader with a healthy majority has reached this member to repair it: start the other members"
+            ),
+        }
+    }
+
+    fn beyond_repair(&self, verdict: &Verdict, cause: String) -> OpenError {
+        let mut error = match verdict {
+            Verdict::Unusable(damage) => damage.clone().into(),
+            _ => OpenError::State(cause),
+        };
+        if let OpenError::LogCorrupt { reason, .. } | OpenError::State(reason) = &mut error {
+            let advice = self.options.advice();
+            *reason = format!("{reason}. No other member can repair this one. {advice}");
+        }
+        error
+    }
+
+    /// Listens until the leader orders the repair, or `next` gives another action than to wait.
+    async fn listen_for_order(
+        &self,
+        found: &Inspection,
+        cause: &str,
+        next: impl FnMut(Contact) -> Action,
+    ) -> Result<ControlFlow<RepairOrder, Action>, OpenError> {
+        self.repairs.note(Defect::Unreadable, cause);
         tracing::warn!(
             cause,
             "this member's data is wrong: it neither serves nor votes until the leader has repaired it"
@@ -166,27 +217,10 @@ impl Startup {
             repairs: self.repairs.list(),
             ..Report::default()
         };
-        let goes_on = |contact| {
-            match contact {
-                Contact::Nobody if has_others.is_none() && !self.data_dir.identity.joined => {
-                    return false;
-                }
-                Contact::OldLeader => tracing::error!(
-                    cause,
-                    "the leader's version cannot repair this member: upgrade the leader, or remove this member and add it again"
-                ),
-                _ => tracing::error!(
-                    cause,
-                    if_they_are_lost = self.options.advice(),
-                    "no leader with a healthy majority has reached this member to repair it: start the other members"
-                ),
-            }
-            *has_others.insert(true)
-        };
         tokio::select! {
             biased;
-            order = await_leader(listeners, &peers, report, goes_on) => Ok(order),
-            error = announce(self, &peers) => Err(error),
+            outcome = await_leader(listeners, &peers, report, found.summary.clone(), next) => Ok(outcome),
+            error = announce(self, found.members.as_ref(), &peers) => Err(error),
         }
     }
 }

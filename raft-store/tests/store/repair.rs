@@ -1,10 +1,14 @@
 //! Lost files and new addresses, with real threads and sockets. The simulation has the many orders of such faults.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_store::{Config, OpenError, StoppedMember, Store, force_new_cluster};
+use raft_store::{
+    Bootstrap, Config, OpenError, StoppedMember, Store, force_new_cluster,
+    force_new_cluster_accepting_loss,
+};
 
 use crate::harness::*;
 
@@ -24,6 +28,105 @@ fn delete_segments(data_dir: &Path) {
         .unwrap();
 }
 
+/// Every file below a directory, with a checksum.
+fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
+        match path.is_dir() {
+            true => found.extend(files(&path)),
+            false => drop(found.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()))),
+        }
+    }
+    found
+}
+
+/// A sole member that has flushed the key `a` and is closed.
+async fn stopped_member(data_dir: &Path) -> Config {
+    let mut config = Config::new(data_dir);
+    config.disk_reserve_bytes = 0;
+    let store = open(&config).await;
+    put(&store, "a", "flushed").await;
+    store.shutdown().await;
+    drop(store);
+    // The lock is released after the database is closed.
+    within(async {
+        while StoppedMember::verify(data_dir).is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    config
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_start_writes_nothing_and_putting_the_files_back_ends_the_outage() {
+    for moved in [
+        &["state/CURRENT"][..],
+        &["log"],
+        &["log", "state"],
+        &["store.json"],
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let config = stopped_member(&data).await;
+        let places = moved
+            .iter()
+            .enumerate()
+            .map(|(at, name)| (data.join(name), dir.path().join(at.to_string())));
+        places
+            .clone()
+            .try_for_each(|(own, away)| fs::rename(own, away))
+            .unwrap();
+        let before = files(&data);
+        for _ in 0..2 {
+            Store::open(config.clone()).await.unwrap_err();
+            force_new_cluster(&data).unwrap_err();
+        }
+        assert_eq!(files(&data), before, "without {moved:?}");
+        places
+            .clone()
+            .try_for_each(|(own, away)| fs::rename(away, own))
+            .unwrap();
+        let store = open(&config).await;
+        assert_eq!(get(&store, "a").await.unwrap().0, "flushed");
+        store.shutdown().await;
+    }
+}
+
+/// The markers are as version 0.4 wrote them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_refuses_data_that_the_leader_found_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    stopped_member(dir.path()).await;
+    let member = StoppedMember::open(dir.path()).unwrap().own().id;
+    for (defect, is_accepted) in [("Unreadable", true), ("Wrong", false)] {
+        let repair = r#"{"cause":"why","started_unix_seconds":1,"finished_unix_seconds":null,"old_data":null}"#;
+        let marker =
+            format!(r#"{{"member":{member},"number":1,"defect":"{defect}","repair":{repair}}}"#);
+        fs::write(dir.path().join("repair.json"), marker).unwrap();
+        assert_eq!(
+            force_new_cluster(dir.path()).is_ok(),
+            is_accepted,
+            "{defect}"
+        );
+    }
+    assert!(force_new_cluster_accepting_loss(dir.path()).unwrap());
+    StoppedMember::verify(dir.path()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_whose_first_start_failed_under_an_older_version_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::new(dir.path());
+    config.listen_peer_urls = vec!["no address".to_owned()];
+    Store::open(config).await.unwrap_err();
+    fs::remove_file(dir.path().join("log/empty.head")).unwrap();
+    open(&Config::new(dir.path())).await.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() {
     let losses: [fn(&Path); 3] = [
@@ -33,11 +136,7 @@ async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() 
     ];
     for lose in losses {
         let dir = tempfile::tempdir().unwrap();
-        let config = Config::new(dir.path());
-        let store = open(&config).await;
-        put(&store, "a", "flushed").await;
-        store.shutdown().await;
-        drop(store);
+        let config = stopped_member(dir.path()).await;
         lose(dir.path());
         for _ in 0..2 {
             let error = Store::open(config.clone()).await.unwrap_err();
@@ -47,7 +146,11 @@ async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() 
                 "{error}"
             );
         }
-        assert!(force_new_cluster(dir.path()).unwrap());
+        let before = files(dir.path());
+        let error = force_new_cluster(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("--accept-data-loss"), "{error}");
+        assert!(files(dir.path()) == before, "a rejected reset has written");
+        assert!(force_new_cluster_accepting_loss(dir.path()).unwrap());
         let store = open(&config).await;
         assert_eq!(get(&store, "a").await.unwrap().0, "flushed");
         store.shutdown().await;
@@ -171,4 +274,35 @@ async fn an_outdated_identity_deletes_no_data() {
     fs::rename(dir.path().join("state"), dir.path().join("state.1")).unwrap();
     open(&config).await.shutdown().await;
     assert!(dir.path().join("lost+found/state.1/CURRENT").exists());
+}
+
+/// The last probe is from before its start, and the next one is up to a second away.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_just_joined_is_reported_as_responding() {
+    let mut cluster = Cluster::found(1).await;
+    let url = free_url();
+    let (added, _) = cluster
+        .member(0)
+        .member_add(vec![url.clone()], false)
+        .await
+        .unwrap();
+    let members = vec![
+        ("m0".to_owned(), cluster.url(0)),
+        ("m1".to_owned(), url.clone()),
+    ];
+    let at = cluster.add_config("m1", &url, Bootstrap::Existing { members });
+    cluster.start(at).await;
+    within(cluster.member(at).ready()).await.unwrap();
+    within(async {
+        while !cluster.member(0).has_vote(added.id) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+    let health = cluster.member(0).health();
+    assert!(
+        health.members.iter().all(|member| member.responds),
+        "{health:?}"
+    );
+    cluster.close().await;
 }

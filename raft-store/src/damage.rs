@@ -1,0 +1,110 @@
+//! Stored data that cannot be read as it was written. Only this type leads to a repair; no message's text does.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::OpenError;
+use crate::mvcc::engine::EngineError;
+
+/// How a disk or file system reports a block that it cannot return: a bad sector, or a failed checksum of Btrfs, ZFS, ext4 or XFS.
+pub const BAD_BLOCK_ERRORS: [i32; 3] = [libc::EIO, libc::EBADMSG, libc::EUCLEAN];
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Damage {
+    #[error("the log is damaged: {}: offset {offset}: {reason}", .file.display())]
+    Log {
+        file: PathBuf,
+        offset: u64,
+        reason: String,
+    },
+    #[error("the state database is damaged: {0}")]
+    State(String),
+}
+
+impl Damage {
+    pub fn log(file: &Path, offset: u64, reason: impl ToString) -> Self {
+        Self::Log {
+            file: file.to_owned(),
+            offset,
+            reason: reason.to_string(),
+        }
+    }
+}
+
+/// Whether a read failed because of the data, and not for lack of permissions, memory or descriptors.
+pub fn is_bad_block(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof
+        || error
+            .raw_os_error()
+            .is_some_and(|code| BAD_BLOCK_ERRORS.contains(&code))
+}
+
+/// The error of reading a file of the log from its start.
+pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    move |error| match is_bad_block(&error) {
+        true => Damage::log(file, 0, error).into(),
+        false => OpenError::Log(error),
+    }
+}
+
+/// An [`OpenError`] that tells damage from all else. The public type cannot gain a variant compatibly.
+#[derive(Debug)]
+pub enum DataError {
+    Damaged(Damage),
+    Other(OpenError),
+}
+
+impl DataError {
+    /// The damage, or the error if it is of another kind.
+    pub fn into_damage(self) -> Result<Damage, OpenError> {
+        match self {
+            Self::Damaged(damage) => Ok(damage),
+            Self::Other(error) => Err(error),
+        }
+    }
+}
+
+impl From<Damage> for OpenError {
+    fn from(damage: Damage) -> Self {
+        match damage {
+            Damage::Log {
+                file,
+                offset,
+                reason,
+            } => Self::LogCorrupt {
+                file,
+                offset,
+                reason,
+            },
+            Damage::State(reason) => Self::State(reason),
+        }
+    }
+}
+
+impl From<OpenError> for DataError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::LogCorrupt {
+                file,
+                offset,
+                reason,
+            } => Self::Damaged(Damage::log(&file, offset, reason)),
+            other => Self::Other(other),
+        }
+    }
+}
+
+impl From<EngineError> for DataError {
+    fn from(error: EngineError) -> Self {
+        match error.damage() {
+            Some(damage) => Self::Damaged(damage),
+            None => Self::Other(OpenError::State(error.to_string())),
+        }
+    }
+}
+
+impl From<DataError> for OpenError {
+    fn from(error: DataError) -> Self {
+        error.into_damage().map_or_else(|other| other, Self::from)
+    }
+}

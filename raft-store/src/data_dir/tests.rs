@@ -1,0 +1,71 @@
+//! What opening a data directory accepts, keeps and removes.
+
+use super::*;
+
+fn open(path: &Path, expected: Option<u64>) -> Result<DataDir, String> {
+    let opened = DataDir::open(path, expected, || (7, 8));
+    opened
+        .inspect(|data_dir| data_dir.sweep().unwrap())
+        .map_err(|error| error.to_string())
+}
+
+#[test]
+fn what_was_replaced_goes_and_what_was_not_adopted_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
+    let make = |name: &str| fs::create_dir(path.join(name)).unwrap();
+    let first = open(path, None).unwrap();
+    make("state");
+    assert_eq!(first.state(), path.join("state"));
+    assert_eq!(first.next_state().unwrap(), path.join("state.1"));
+    make("state.1");
+    drop(first);
+    let again = open(path, None).unwrap();
+    assert!(!path.join("state.1").exists(), "it was never adopted");
+    make("state.1");
+    again.adopt_state().unwrap();
+    assert_eq!(again.state(), path.join("state.1"));
+    drop(again);
+    let third = open(path, None).unwrap();
+    assert_eq!(
+        (third.state(), path.join("state").exists()),
+        (path.join("state.1"), false)
+    );
+    make("state.2");
+    third.adopt_identity(Identity::new(70, 80)).unwrap();
+    let fourth = open(path, Some(70)).unwrap();
+    assert_eq!(fourth.identity.member_id, 80);
+    assert_eq!(
+        (fourth.state(), fourth.log()),
+        (path.join("state.2"), path.join("log.1"))
+    );
+    assert!(!path.join("log").exists());
+}
+
+#[test]
+fn identity_is_kept_and_checked() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path();
+    let shown = path.display();
+    let first = open(path, None).unwrap();
+    assert_eq!(
+        open(path, None).unwrap_err(),
+        format!("the data directory {shown} is in use by another process")
+    );
+    drop(first);
+    assert_eq!(open(path, Some(7)).unwrap().identity.member_id, 8);
+    assert_eq!(
+        open(path, Some(9)).unwrap_err(),
+        format!("the data directory {shown} belongs to cluster 7, not 9")
+    );
+    fs::write(path.join(IDENTITY), r#"{"format":3,"new":"field"}"#).unwrap();
+    assert_eq!(
+        open(path, None).unwrap_err(),
+        format!("the data directory {shown} has format 3, this program reads format 2")
+    );
+    fs::write(path.join("photo.jpg"), "").unwrap();
+    assert_eq!(
+        open(path, None).unwrap_err(),
+        format!("the data directory {shown} does not belong to a store: it contains \"photo.jpg\"")
+    );
+}

@@ -1,0 +1,87 @@
+//! The database as files: what RocksDB's errors say about them, whether they hold data, and a copy that does not open them.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rocksdb::ErrorKind;
+
+use crate::damage::BAD_BLOCK_ERRORS;
+use crate::mvcc::engine::EngineError;
+
+/// Gives an error of RocksDB its type. Its C API passes an `errno` only as the C library's text.
+pub(super) fn failed(error: rocksdb::Error) -> EngineError {
+    let is_damage = match error.kind() {
+        ErrorKind::Corruption => true,
+        ErrorKind::IOError | ErrorKind::NotFound => names_lost_data(error.as_ref()),
+        _ => false,
+    };
+    match is_damage {
+        true => EngineError::Unreadable(error.into_string()),
+        false => EngineError::Io(error.into_string()),
+    }
+}
+
+fn names_lost_data(message: &str) -> bool {
+    let mut codes = BAD_BLOCK_ERRORS.into_iter().chain([libc::ENOENT]);
+    codes.any(|code| {
+        let text = io::Error::from_raw_os_error(code).to_string();
+        text.split_once(" (os error")
+            .is_some_and(|(text, _)| message.contains(text))
+    })
+}
+
+fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+/// Tables and blob files hold the rows, and never change.
+fn holds_rows(file: &Path) -> bool {
+    file.extension()
+        .is_some_and(|extension| extension == "sst" || extension == "blob")
+}
+
+/// Whether anything was ever flushed into `path`.
+pub(super) fn has_rows(path: &Path) -> Result<bool, EngineError> {
+    let files = list(path).map_err(|error| EngineError::Io(error.to_string()))?;
+    Ok(files.iter().any(|file| holds_rows(file)))
+}
+
+/// Makes a durable copy of a closed database in the absent directory `to`, by links where the file system has them.
+pub fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for file in list(from)?.into_iter().filter(|file| file.is_file()) {
+        let copy = to.join(file.file_name().unwrap_or_default());
+        if !holds_rows(&file) || fs::hard_link(&file, &copy).is_err() {
+            fs::copy(&file, &copy)?;
+            File::open(&copy)?.sync_all()?;
+        }
+    }
+    [to, &to.join("..")]
+        .into_iter()
+        .try_for_each(|directory| File::open(directory)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_of_the_data_are_damage() {
+        for (code, expected) in [
+            (libc::EIO, true),
+            (libc::EBADMSG, true),
+            (libc::ENOENT, true),
+            (libc::ENOSPC, false),
+            (libc::EACCES, false),
+            (libc::EMFILE, false),
+        ] {
+            let error = io::Error::from_raw_os_error(code);
+            let message = format!("IO error: While pread offset 0 len 9: 000012.blob: {error}");
+            assert_eq!(names_lost_data(&message), expected, "{message}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A running member checks every second that its files are still there, and whether a read has found its state damaged.
+
+use arc_swap::ArcSwap;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::prober::Prober;
+use super::state_machine::Applied;
+use crate::damage::{Damage, is_bad_block};
+use crate::limits;
+use crate::repair::Defect;
+use crate::repair::policy::{Action, Prospect, Verdict, decide};
+use crate::threads::spawn_blocking;
+
+/// A repair receives the leader's state as a file, and needs twice its size to build the database.
+const STATES_PER_REPAIR: u64 = 3;
+
+/// Never returns.
+pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
+    let own = &prober.integrity;
+    let mut damaged_since = None;
+    loop {
+        sleep(limits::DISK_LOOK_INTERVAL).await;
+        check_log(prober).await;
+        let repairs = own.repairs.clone();
+        let deleted = spawn_blocking(move || repairs.check_directory()).await;
+        let engine = view.load().snapshot.engine().clone();
+        let damage = deleted
+            .unwrap_or_default()
+            .or_else(|| engine.damage().cloned());
+        own.damage.lock().clone_from(&damage);
+        damaged_since = damage.as_ref().and(damaged_since.or(Some(Instant::now())));
+        // The others hear of the damage first. Two members that are hit at once must not count on each other.
+        let is_reported =
+            damaged_since.is_some_and(|since| since.elapsed() > limits::PROBE_INTERVAL * 3 / 2);
+        if let Some(damage) = damage.filter(|_| is_reported) {
+            let (cause, state_bytes) = (damage.to_string(), engine.size().0);
+            let prospect = match own.disk.require_space(STATES_PER_REPAIR * state_bytes) {
+                true => prober.prospect_of_repair(),
+                false => Prospect::Later,
+            };
+            if decide(&Verdict::BadBlock(cause.clone()), prospect) == Action::AwaitRepair {
+                own.end_for_repair(Defect::Unreadable, &cause);
+            }
+        }
+        drop(engine);
+        flush_members(prober).await;
+    }
+}
+
+/// Writes deleted segments back. A member whose log has lost entries ends, because its acknowledgements no longer hold.
+async fn check_log(prober: &Prober) {
+    const WRITTEN_BACK: &str =
+        "files of the Raft log (*.log) were deleted, and were written back from the open files";
+    let own = &prober.integrity;
+    let (log, repairs) = (own.log.clone(), own.repairs.clone());
+    let has_others = own.log.durable_commit() > 0 && prober.raft.voter_ids().count() > 1;
+    let check = move || {
+        repairs.forget_deleted();
+        if has_others {
+            repairs.note_other_members();
+        }
+        log.restore_deleted()
+    };
+    match spawn_blocking(check).await {
+        Ok(Ok(true)) => {
+            tracing::error!("{WRITTEN_BACK}; they hold the store's data and must not be deleted");
+            own.record(WRITTEN_BACK.to_owned()).await;
+        }
+        Ok(Err(error)) => match error.downcast::<Damage>() {
+            Ok(damage) => own.end_for_repair(Defect::Unreadable, &damage.to_string()),
+            Err(error) if is_bad_block(&error) => {
+                own.end_for_repair(Defect::Unreadable, &format!("the log is damaged: {error}"))
+            }
+            Err(error) => {
+                tracing::error!(%error, "failed to check the files of the Raft log, or to write deleted ones back; retrying")
+            }
+        },
+        Ok(Ok(false)) | Err(_) => {}
+    }
+}
+
+/// Flushes the state after a change of members. A start without the log then sees that there was one, and who can repair it.
+async fn flush_members(prober: &Prober) {
+    let is_due = {
+        let metrics = prober.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let changed = *metrics.committed_membership_config.log_id();
+        metrics.snapshot < changed && changed <= metrics.last_applied
+    };
+    if is_due
+        && prober
+            .integrity
+            .disk
+            .has_space_for(limits::DISK_RESERVE_BYTES)
+    {
+        // It fails only once Raft has stopped.
+        let _ = prober.raft.trigger().snapshot().await;
+    }
+}

@@ -1,0 +1,73 @@
+//! The check of a data directory that starts, resets and restores share. It writes nothing.
+
+use super::policy::Verdict;
+use super::{Defect, read_marker};
+use crate::OpenError;
+use crate::damage::DataError;
+use crate::data_dir::DataDir;
+use crate::engine::Engine;
+use crate::log::Offline;
+use crate::mvcc::apply::Mvcc;
+use crate::mvcc::engine::EngineError;
+use crate::planted::{Bug, planted};
+use crate::raft::query::{Condition, LogSummary};
+use crate::raft::{LogId, Membership, load_applied};
+
+/// What a data directory holds.
+pub struct Inspection {
+    pub verdict: Verdict,
+    /// The members in the flushed state. None if it cannot be read, or has applied nothing.
+    pub members: Option<Membership>,
+    /// The history that can still be read, for the leader to compare with its own.
+    pub summary: LogSummary,
+}
+
+/// Reads the whole log, and the state's own records. Fails only for another cause than damage. Blocks.
+pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
+    let (flushed, state_damage) = match read_state(data_dir) {
+        Ok(flushed) => (flushed, None),
+        Err(_) if planted(Bug::WriteUnverified) => (None, None),
+        Err(error) => (None, Some(DataError::from(error).into_damage()?)),
+    };
+    let log = Offline::read(&data_dir.log(), data_dir.identity.member_id)?;
+    let applied = flushed.as_ref().and_then(|(applied, _)| *applied);
+    // Version 0.4 and older left this when a founder's first start failed.
+    let never_ran =
+        flushed.is_some() && applied.is_none() && log.is_unused() && !data_dir.identity.joined;
+    let damage = state_damage.or_else(|| log.damage(applied).filter(|_| !never_ran));
+    let marker = read_marker(data_dir).map_err(|source| OpenError::DataDir {
+        path: data_dir.path().to_owned(),
+        source,
+    })?;
+    let marker = marker.filter(|marker| marker.member == data_dir.identity.member_id);
+    let verdict = match (marker, damage) {
+        (Some(marker), _) if marker.defect == Defect::Wrong => Verdict::Wrong(marker.repair.cause),
+        (_, Some(damage)) => Verdict::Unusable(damage),
+        (Some(marker), None) => Verdict::BadBlock(marker.repair.cause),
+        (None, None) => Verdict::Whole,
+    };
+    let committed = log.committed().max(applied);
+    let summary = LogSummary {
+        condition: Condition::AwaitsRepair,
+        vote: log.log.vote(),
+        committed: committed.map(|id| log.log.mark_of(id)),
+        last: log.log.last().max(committed).map(|id| log.log.mark_of(id)),
+        ..LogSummary::default()
+    };
+    let inspection = Inspection {
+        verdict,
+        members: applied.and(flushed).map(|(_, members)| members),
+        summary,
+    };
+    Ok((inspection, log))
+}
+
+/// The last entry and the members of the flushed state. None if there is no database.
+fn read_state(data_dir: &DataDir) -> Result<Option<(Option<LogId>, Membership)>, EngineError> {
+    let Some(engine) = Engine::open_read_only(&data_dir.state())? else {
+        return Ok(None);
+    };
+    Mvcc::load(&engine)?;
+    let (applied, stored) = load_applied(&engine)?;
+    Ok(Some((applied, stored.membership().clone())))
+}

@@ -1,0 +1,168 @@
+//! The decisions of self-repair (ADR 0095): what a member does about its own data, and what a leader does about a member's. Pure.
+//!
+//! Two rules shape them. No acknowledged write that a disk still holds is dropped without a lasting alarm. No defence stops a
+//! cluster that plain Raft keeps running, unless going on would break the first rule.
+
+use crate::damage::Damage;
+use crate::planted::{Bug, planted};
+use crate::raft::Finding;
+
+/// What a member knows about its own data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Whole,
+    /// A part of the state could not be read, but the log is whole. The member's vote is valid, and checksums keep the part from
+    /// being served.
+    BadBlock(String),
+    /// The member may have lost what it acknowledged, or cannot apply its log.
+    Unusable(Damage),
+    /// The data is not the cluster's, or a repair has replaced only a part of it.
+    Wrong(String),
+}
+
+impl Verdict {
+    pub fn cause(&self) -> Option<String> {
+        match self {
+            Self::Whole => None,
+            Self::BadBlock(cause) | Self::Wrong(cause) => Some(cause.clone()),
+            Self::Unusable(damage) => Some(damage.to_string()),
+        }
+    }
+}
+
+/// Whether a member can be repaired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prospect {
+    /// It has no other members, or none can reach it.
+    Never,
+    /// The others have no healthy majority, or its disk has no space for their state.
+    Later,
+    Now,
+}
+
+impl Prospect {
+    /// `healthy_others` counts the healthy voters except this member; `voters` counts all.
+    pub fn among(healthy_others: usize, voters: usize) -> Self {
+        match 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
+            true => Self::Now,
+            false => Self::Later,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Take part in Raft with the data as it is.
+    Run,
+    /// Give up the vote, and wait for the leader.
+    AwaitRepair,
+    /// Fail, and leave the data as it is.
+    Refuse,
+}
+
+/// What a member does, at its start, while it runs, and while it waits.
+pub fn decide(verdict: &Verdict, prospect: Prospect) -> Action {
+    match (verdict, prospect) {
+        (Verdict::Whole, _) => Action::Run,
+        (Verdict::BadBlock(_), Prospect::Now) if !planted(Bug::NoDefences) => Action::AwaitRepair,
+        (Verdict::BadBlock(_), _) => Action::Run,
+        (Verdict::Unusable(_) | Verdict::Wrong(_), Prospect::Never) => Action::Refuse,
+        (Verdict::Unusable(_) | Verdict::Wrong(_), _) => Action::AwaitRepair,
+    }
+}
+
+/// What a leader knows about a member that it has not sent anything yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Follower {
+    pub finding: Option<Finding>,
+    pub awaits_repair: bool,
+    /// It has no data, or lacks entries that the leader has purged.
+    pub needs_copy: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Replicate,
+    /// Replicate, after the member has learned what it lacks.
+    CatchUp(Finding),
+    /// Once a majority confirms the leader, have the member end for a repair.
+    Stop(Finding),
+    /// Once a majority confirms the leader, let the repair begin.
+    Repair {
+        diverged: bool,
+    },
+    /// Send nothing. A copy of disputed data would count as a second opinion.
+    Withhold,
+}
+
+/// What a leader does with a member. `is_disputed` says that hashes differ, and no majority shows which is right.
+pub fn admit(follower: Follower, is_disputed: bool) -> Admission {
+    let diverged = matches!(follower.finding, Some(Finding::Diverged { .. }));
+    match follower.finding {
+        _ if is_disputed && (follower.needs_copy || follower.awaits_repair) => Admission::Withhold,
+        _ if follower.awaits_repair => Admission::Repair { diverged },
+        Some(finding) if diverged || planted(Bug::StopReverted) => Admission::Stop(finding),
+        Some(finding) => Admission::CatchUp(finding),
+        None => Admission::Replicate,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{AwaitRepair, Refuse, Run};
+    use super::*;
+
+    #[test]
+    fn a_member_gives_up_its_vote_only_if_it_is_invalid_or_a_repair_is_possible() {
+        let unusable = Verdict::Unusable(Damage::State(String::new()));
+        for (verdict, never_later_now) in [
+            (Verdict::Whole, [Run, Run, Run]),
+            (Verdict::BadBlock(String::new()), [Run, Run, AwaitRepair]),
+            (unusable, [Refuse, AwaitRepair, AwaitRepair]),
+            (
+                Verdict::Wrong(String::new()),
+                [Refuse, AwaitRepair, AwaitRepair],
+            ),
+        ] {
+            let prospects = [Prospect::Never, Prospect::Later, Prospect::Now];
+            let actions = prospects.map(|prospect| decide(&verdict, prospect));
+            assert_eq!(actions, never_later_now, "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_repair_needs_a_majority_without_the_member() {
+        for (voters, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
+            assert_eq!(Prospect::among(needed, voters), Prospect::Now);
+            assert_eq!(Prospect::among(needed - 1, voters), Prospect::Later);
+        }
+    }
+
+    #[test]
+    fn a_leader_replaces_only_what_raft_cannot_bring_up_to_date() {
+        use Admission::{CatchUp, Repair, Replicate, Stop, Withhold};
+        let diverged = Finding::Diverged { index: 5 };
+        let reverted = Finding::Reverted {
+            last: 5,
+            acknowledged: 9,
+        };
+        let repair = |diverged| Repair { diverged };
+        for (finding, awaits_repair, needs_copy, undisputed_and_disputed) in [
+            (None, false, false, [Replicate, Replicate]),
+            (None, false, true, [Replicate, Withhold]),
+            (None, true, false, [repair(false), Withhold]),
+            (Some(reverted), false, false, [CatchUp(reverted); 2]),
+            (Some(reverted), false, true, [CatchUp(reverted), Withhold]),
+            (Some(diverged), false, false, [Stop(diverged); 2]),
+            (Some(diverged), true, false, [repair(true), Withhold]),
+        ] {
+            let follower = Follower {
+                finding,
+                awaits_repair,
+                needs_copy,
+            };
+            let admissions = [false, true].map(|is_disputed| admit(follower, is_disputed));
+            assert_eq!(admissions, undisputed_and_disputed, "{follower:?}");
+        }
+    }
+}
