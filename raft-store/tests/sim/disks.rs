@@ -4,12 +4,13 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 
-use raft_store::{Error, MemberHealth};
+use raft_store::{Bootstrap, Error, MemberHealth};
 use rand::Rng;
 
 use super::host::{Backup, files_in};
+use super::libc_seam;
 use super::network::MILLI;
-use super::world::World;
+use super::world::{World, name, url};
 
 impl World {
     pub fn data(&self, at: usize) -> PathBuf {
@@ -22,7 +23,7 @@ impl World {
         files
     }
 
-    fn state(&self, at: usize) -> PathBuf {
+    pub fn state(&self, at: usize) -> PathBuf {
         let identity = fs::read(self.data(at).join("store.json")).expect("it has an identity");
         let identity: serde_json::Value = serde_json::from_slice(&identity).expect("it is JSON");
         self.data(at).join(
@@ -47,6 +48,59 @@ impl World {
         (voters[0], voters[1])
     }
 
+    /// Until [`Self::switch_on`]. The state is flushed.
+    fn shut_down(&mut self, at: usize) {
+        self.stop(at);
+        self.hosts[at].starts_at = u64::MAX;
+        self.require("it has stopped", |world| !world.hosts[at].is_up());
+    }
+
+    /// Gives a member a value in a blob file, which is in no cache.
+    pub fn flush_blob(&mut self, at: usize) {
+        const BLOB_BYTES: usize = 32 * 1024;
+        self.require("the blob is written", |world| {
+            world.put(at, "blob", BLOB_BYTES).is_ok()
+        });
+        self.shut_down(at);
+        self.calm();
+    }
+
+    /// Puts a running member's blob files on bad blocks. Its next comparison of hashes meets them.
+    pub fn break_blobs(&self, at: usize) {
+        let mut files = files_in(&self.state(at));
+        files.retain(|file| {
+            file.extension()
+                .is_some_and(|extension| extension == "blob")
+        });
+        assert!(!files.is_empty(), "it has no blob file");
+        files
+            .iter()
+            .for_each(|file| libc_seam::make_unreadable(file));
+    }
+
+    /// Removes a key from a member's state, with all checksums right, and leaves the member off.
+    fn remove_key(&mut self, at: usize) {
+        let key = format!("altered-{}", self.net.now());
+        self.require("the key is written", |world| world.put(at, &key, 0).is_ok());
+        self.shut_down(at);
+        let (options, path) = (rocksdb::Options::default(), self.state(at));
+        let families = rocksdb::DB::list_cf(&options, &path).expect("it is a database");
+        let state = rocksdb::DB::open_cf(&options, &path, families).expect("it opens");
+        let current = state.cf_handle("current").expect("it has the family");
+        state
+            .delete_cf(current, key)
+            .and_then(|()| state.flush_cf(current))
+            .expect("it is written");
+    }
+
+    fn member_id(&self, at: usize) -> u64 {
+        self.hosts[at]
+            .store()
+            .expect("it serves")
+            .status()
+            .member_id
+    }
+
     fn require_repair(&mut self, observer: usize, at: usize, cause: &str) {
         self.switch_on(at);
         let has_cause = |health: &MemberHealth| {
@@ -65,7 +119,7 @@ impl World {
     }
 }
 
-/// One machine is reverted to a snapshot.
+/// One machine is reverted to a snapshot. It catches up, and keeps its data.
 pub fn revert(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
     let backup = Backup::of(&world.data(at));
@@ -74,7 +128,19 @@ pub fn revert(world: &mut World) {
     world.switch_off(at);
     world.require_progress(observer);
     backup.restore(&world.data(at));
-    world.require_repair(observer, at, "went back in time");
+    world.switch_on(at);
+    world.require_health(
+        observer,
+        at,
+        "reports that it went back in time",
+        |health| {
+            let last = health.repairs.last();
+            last.is_some_and(|repair| {
+                repair.cause.contains("went back in time") && repair.old_data.is_none()
+            })
+        },
+    );
+    world.require_progress(at);
 }
 
 /// All machines are restored from backups, and the newest starts last. What only that one holds is lost by the operator's choice.
@@ -155,21 +221,7 @@ pub fn damage(world: &mut World) {
 /// A key vanishes from one state, with all checksums right. Only hashes show it.
 pub fn alter(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
-    let key = format!("altered-{}", world.net.now());
-    world.require("the key is written", |world| world.put(at, &key, 0).is_ok());
-    world.stop(at);
-    world.hosts[at].starts_at = u64::MAX;
-    world.require("it has stopped", |world| !world.hosts[at].is_up());
-    {
-        let (options, path) = (rocksdb::Options::default(), world.state(at));
-        let families = rocksdb::DB::list_cf(&options, &path).expect("it is a database");
-        let state = rocksdb::DB::open_cf(&options, &path, families).expect("it opens");
-        let current = state.cf_handle("current").expect("it has the family");
-        state
-            .delete_cf(current, key)
-            .and_then(|()| state.flush_cf(current))
-            .expect("it is written");
-    }
+    world.remove_key(at);
     world.hosts[at].awaits_leader = true;
     world.require_repair(observer, at, "another hash");
 }
@@ -297,4 +349,72 @@ pub fn no_vote_during_repair(world: &mut World) {
     world.switch_off(leader);
     world.pass(8_000);
     assert_eq!(world.leader(), None, "it has voted during its repair");
+}
+
+/// A member with EIO and too little space goes on and says what it lacks. With space it is repaired.
+pub fn bad_block(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    world.flush_blob(at);
+    world.hosts[at].disk_full = true;
+    world.break_blobs(at);
+    world.require_health(observer, at, "lacks space for its repair", |health| {
+        health.missing_bytes > 0 && !health.is_repairing()
+    });
+    world.hosts[at].disk_full = false;
+    world.require_repair(observer, at, "Input/output error");
+}
+
+/// The majority is lost just after a member has ended for its repair. That member votes again, and is repaired later.
+pub fn repair_called_off(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let third = 3 - at - observer;
+    world.flush_blob(at);
+    world.break_blobs(at);
+    let marker = world.data(at).join("repair.json");
+    world.require("it has ended", |_| marker.exists());
+    world.switch_off(third);
+    world.require_steady_progress(observer);
+    assert!(!marker.exists());
+    world.switch_on(third);
+    world.require_repair(observer, at, "Input/output error");
+}
+
+/// Two members dispute their hashes. The third gets no copy of either, until an operator has removed one of the two.
+pub fn dispute(world: &mut World) {
+    let (wrong, right) = world.victim_and_observer();
+    let third = 3 - wrong - right;
+    let distrusted = [third, wrong].map(|at| world.member_id(at));
+    world.hosts[third].tampered = true;
+    world.remove_key(wrong);
+    world.switch_off(third);
+    world.delete_segments(third);
+    world.switch_on(wrong);
+    world.require_health(right, wrong, "disputes the hash", |health| {
+        health.hash_mismatch
+    });
+    world.switch_on(third);
+    world.pass(15_000);
+    assert!(
+        !world.data(third).join("lost+found").exists(),
+        "it got a copy of disputed data"
+    );
+    for id in distrusted {
+        world.require("a member is removed", |world| {
+            let removed = world.call(right, |store| async move { store.member_remove(id).await });
+            matches!(
+                world.await_response(&removed, 15_000),
+                Some(Ok(_) | Err(Error::MemberNotFound))
+            )
+        });
+    }
+    let added = world.call(right, |store| async move {
+        store.member_add(vec![url(3, 0)], false).await
+    });
+    world
+        .await_response(&added, 10_000)
+        .expect("a response")
+        .expect("a member");
+    let members = [right, 3].map(|at| (name(at), url(at, 0))).into();
+    let new = world.add_host(Bootstrap::Existing { members });
+    world.require_progress(new);
 }

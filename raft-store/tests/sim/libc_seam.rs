@@ -2,14 +2,21 @@
 //! kernel gives as randomness comes from the seed.
 //!
 //! Three functions of libc are replaced in this program: so the product, tokio, openraft and the standard library
-//! run unchanged, and none of them can escape the seed. Other threads (RocksDB's) get the real ones.
+//! run unchanged, and none of them can escape the seed. Other threads (RocksDB's) get the real ones. `pread` is
+//! replaced for all threads, so that a file can be on a bad block.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::task::{Poll, Waker};
 
-use libc::{c_int, c_uint, c_void, clockid_t, epoll_event, size_t, ssize_t, timespec};
+use libc::{c_int, c_uint, c_void, clockid_t, epoll_event, off_t, size_t, ssize_t, timespec};
+use parking_lot::RwLock;
+
+/// Device and inode of each file that cannot be read.
+static UNREADABLE: RwLock<Vec<(u64, u64)>> = RwLock::new(Vec::new());
 
 thread_local! {
     /// Nanoseconds of the host that runs; none on threads that are not simulated.
@@ -52,6 +59,36 @@ pub fn run(runtime: &tokio::runtime::Runtime, now: u64, limit: u64) -> u64 {
 /// From now on this thread's randomness follows from `seed`.
 pub fn set_seed(seed: u64) {
     RANDOM.set(Some(seed));
+}
+
+/// From now on RocksDB's reads of this file fail with EIO, also after a rename.
+pub fn make_unreadable(file: &Path) {
+    let found = file.metadata().expect("it is there");
+    UNREADABLE.write().push((found.dev(), found.ino()));
+}
+
+fn is_unreadable(file: c_int) -> bool {
+    let unreadable = UNREADABLE.read();
+    !unreadable.is_empty()
+        && std::fs::metadata(format!("/proc/self/fd/{file}"))
+            .is_ok_and(|found| unreadable.contains(&(found.dev(), found.ino())))
+}
+
+// SAFETY: the signature and the contract are those of pread(2): `buffer` has room for `len` bytes.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pread(
+    file: c_int,
+    buffer: *mut c_void,
+    len: size_t,
+    offset: off_t,
+) -> ssize_t {
+    if is_unreadable(file) {
+        // SAFETY: it is this thread's `errno`.
+        unsafe { libc::__errno_location().write(libc::EIO) };
+        return -1;
+    }
+    // SAFETY: as called.
+    unsafe { libc::syscall(libc::SYS_pread64, file, buffer, len, offset) as ssize_t }
 }
 
 /// SplitMix64.

@@ -3,8 +3,9 @@
 //! Each seed runs in a process of its own, so that it finds the same world each time. See docs/adr/0013 for what
 //! replays exactly. `SIM_SEEDS=FROM..TO` runs others than the usual ones, `SIM_SECONDS` longer, `SIM_SEED=N` one
 //! seed here, saying what happens, with the members' own logs if `SIM_LOG=info`. `SIM_SCENARIO` names one of `scenarios`
-//! to run in place of random faults. `SIM_MINUTES` runs new seeds for that long.
+//! or `combined` to run in place of random faults. `SIM_MINUTES` runs new seeds for that long, a part of them with combined faults.
 
+mod combined;
 mod disks;
 mod faults;
 mod history;
@@ -28,6 +29,10 @@ const TEST: &str = "seeds";
 /// Seeds of an ordinary run, and the virtual time with faults of each.
 const SEEDS: std::ops::Range<u64> = 1..5;
 const SECONDS: u64 = 15;
+
+/// In what a seed prints, these come before its outcome and its simulated seconds.
+const OUTCOME: &str = ": outcome ";
+const SIMULATED: &str = ": simulated seconds ";
 
 static PANICKED: AtomicBool = AtomicBool::new(false);
 
@@ -55,10 +60,20 @@ fn simulate(seed: u64) -> bool {
     }));
     let verbose = variable("SIM_QUIET").is_none();
     let wanted = variable("SIM_SCENARIO").unwrap_or_default();
+    let is_combined = combined::names().any(|name| name == wanted);
     let scenario = scenarios::all().find(|(name, ..)| *name == wanted);
+    assert!(
+        is_combined || scenario.is_some() || wanted.is_empty(),
+        "no such scenario: {wanted}"
+    );
     let sizes = scenario.map_or(&[2, 3, 3, 5][..], |(_, sizes, _)| sizes);
+    let sizes = if is_combined { &[3] } else { sizes };
     let mut world = World::new(seed, dir.path().to_owned(), verbose, sizes);
     match scenario {
+        None if is_combined => {
+            let outcome = serde_json::to_string(&combined::play(&mut world, &wanted));
+            println!("seed {seed}{OUTCOME}{}", outcome.expect("it is JSON"));
+        }
         Some((.., play)) => play(&mut world),
         None => {
             if world.hosts.len() == 2 {
@@ -67,9 +82,12 @@ fn simulate(seed: u64) -> bool {
             world.run(seconds() * 1_000);
         }
     }
-    world.settle();
-    let mut history = world.history.lock();
-    history.check();
+    if !is_combined {
+        world.settle();
+        world.history.lock().check();
+    }
+    println!("seed {seed}{SIMULATED}{}", world.net.now() / 1_000_000_000);
+    let history = world.history.lock();
     let (ops, revisions) = (history.ops.len(), history.log.len());
     println!(
         "seed {seed}: {ops} operations, {revisions} revisions, {} hosts, trace {:016x}",
@@ -108,6 +126,29 @@ fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, S
     (true, said)
 }
 
+fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
+    said.lines()
+        .find_map(|line| Some(line.split_once(label)?.1))
+}
+
+/// As [`child`]. Combined faults are also compared with plain Raft, where the build has the planted bugs for that.
+fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
+    let outcome =
+        |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
+    let (good, said) = child(seed, seconds, scenario, bug);
+    let Some(own) = outcome(&said).filter(|_| good && cfg!(feature = "planted-bugs")) else {
+        return (good, said);
+    };
+    // A baseline that fails has lost writes in silence.
+    match outcome(&child(seed, seconds, scenario, Some("no-defences")).1) {
+        Some(plain) if own.is_worse_than(&plain) => (
+            false,
+            format!("{said}seed {seed}: VIOLATION: plain Raft keeps running: {plain:?}\n"),
+        ),
+        _ => (true, said),
+    }
+}
+
 #[test]
 fn seeds() {
     if let Some(seed) = variable("SIM_SEED") {
@@ -131,22 +172,28 @@ fn seeds() {
         let (from, to) = text.split_once("..").expect("FROM..TO");
         from.parse().expect("a seed")..to.parse().expect("a seed")
     });
-    let scenario = variable("SIM_SCENARIO").unwrap_or_default();
+    let wanted = variable("SIM_SCENARIO").unwrap_or_default();
+    let scenario_of = |seed: u64| match combined::DRAWN.get(seed as usize % 5) {
+        Some((name, _)) if wanted.is_empty() && end.is_some() => name,
+        _ => wanted.as_str(),
+    };
     // A long run has the machine to itself, and a seed uses one core.
     let workers = end.map_or(1, |_| {
         std::thread::available_parallelism().map_or(1, usize::from)
     });
-    let results = parking_lot::Mutex::new((0, Vec::new()));
+    let results = parking_lot::Mutex::new((0, Vec::new(), 0));
     let work = |worker| {
         let own = range.clone().skip(worker).step_by(workers);
         for seed in own.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
-            let (good, said) = child(seed, seconds(), &scenario, None);
-            let (passed, failed) = &mut *results.lock();
+            let (good, said) = verify(seed, seconds(), scenario_of(seed), None);
+            let (passed, failed, simulated) = &mut *results.lock();
+            *simulated +=
+                printed(&said, SIMULATED).map_or(0, |text| text.parse::<u64>().expect("seconds"));
             print!("{said}");
             if good {
                 *passed += 1;
             } else {
-                println!("{}", replay(seed, &scenario));
+                println!("{}", replay(seed, scenario_of(seed)));
                 failed.push(seed);
             }
         }
@@ -156,8 +203,12 @@ fn seeds() {
             scope.spawn(move || work(worker));
         }
     });
-    let (passed, failed) = results.into_inner();
-    println!("{passed} seeds passed, {} failed", failed.len());
+    let (passed, failed, simulated) = results.into_inner();
+    let hours = simulated as f64 / 3600.0;
+    println!(
+        "{passed} seeds passed, {} failed, in {hours:.1} simulated hours",
+        failed.len()
+    );
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
@@ -186,6 +237,14 @@ fn scenarios_hold() {
     }
 }
 
+#[test]
+fn combined_faults_hold() {
+    for name in combined::names() {
+        let (good, said) = verify(1, 0, name, None);
+        assert!(good, "{said}{}", replay(1, name));
+    }
+}
+
 /// Each of these scenarios holds without its bug.
 #[cfg(feature = "planted-bugs")]
 #[test]
@@ -197,8 +256,13 @@ fn planted_bugs_are_found() {
         ("ignore-reversion", "revert"),
         ("drop-late-heartbeat", "far-witness"),
         ("vote-during-repair", "no-vote-during-repair"),
+        ("trust-emptied-member", "emptied-beside-behind"),
+        ("forget-lost-writes", "only-copy-returns-last"),
+        ("write-unverified", "lost-current-beside-off"),
+        ("stop-reverted", "two-reverted"),
+        ("count-absent-voters", "bad-block-beside-off"),
     ] {
-        let (good, said) = child(1, 0, scenario, Some(bug));
+        let (good, said) = verify(1, 0, scenario, Some(bug));
         println!("{bug}: {said}");
         assert!(
             !good && !said.contains("no such bug"),

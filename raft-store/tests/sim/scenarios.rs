@@ -9,7 +9,7 @@ use super::{disks, places};
 /// A name, the sizes that the cluster may have, and what is done to it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 9] = [
+const ALL: [Scenario; 12] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -18,6 +18,9 @@ const ALL: [Scenario; 9] = [
     ("witness", &[2], witness),
     ("far-witness", &[2], far_witness),
     ("no-vote-during-repair", &[3], disks::no_vote_during_repair),
+    ("bad-block", &[3], disks::bad_block),
+    ("repair-called-off", &[3], disks::repair_called_off),
+    ("dispute", &[3], disks::dispute),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 

@@ -21,6 +21,7 @@ const CLIENTS: u64 = 2;
 const WATCHES: usize = 3;
 
 pub struct World {
+    pub seed: u64,
     pub net: Net,
     pub hosts: Vec<Host>,
     pub history: Shared,
@@ -42,6 +43,7 @@ impl World {
         raft_store::fault::simulate();
         let mut random = StdRng::seed_from_u64(seed);
         let mut world = Self {
+            seed,
             net: Net::new(random.random()),
             hosts: Vec::new(),
             history: Shared::default(),

@@ -1,0 +1,272 @@
+//! Two or three faults at once, on different members of three, against the rules of ADR 0095:
+//!
+//! 1. No acknowledged write that a disk still holds is dropped without a lasting alarm, and a member that has lost its data does not vote.
+//! 2. No defence stops a cluster that plain Raft keeps running without a loss. The same seed without defences is the baseline.
+//! 3. A member that cannot start leaves its files as they are.
+//!
+//! Such faults can lose writes, so no clients run and no history is checked.
+
+use std::fs;
+use std::path::PathBuf;
+
+use raft_store::{KeyRange, RangeRequest};
+use rand::Rng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use serde::{Deserialize, Serialize};
+
+use super::host::{Backup, files_in};
+use super::network::MILLI;
+use super::world::World;
+use Fault::{BadBlock, Behind, Emptied, LostCurrent, LostLog, Off, Reverted, Spared};
+
+/// Writes that are acknowledged before the faults.
+const KEPT: usize = 4;
+/// For how long, in milliseconds, the cluster may take to accept writes steadily.
+const LIMIT: u64 = 45_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Spared,
+    /// It is off during the writes.
+    Behind,
+    /// It is off after the writes, and returns last.
+    Off,
+    Reverted,
+    /// Only `store.json` is left.
+    Emptied,
+    LostLog,
+    /// The state lacks its file `CURRENT`.
+    LostCurrent,
+    /// It keeps running, and reads of its blob files fail with EIO.
+    BadBlock,
+}
+
+const FAULTS: [Fault; 7] = [
+    Behind,
+    Off,
+    Reverted,
+    Emptied,
+    LostLog,
+    LostCurrent,
+    BadBlock,
+];
+
+impl Fault {
+    fn keeps_the_writes(self) -> bool {
+        matches!(self, Spared | Off | LostCurrent | BadBlock)
+    }
+
+    fn may_vote_first(self) -> bool {
+        matches!(self, Spared | Behind | Reverted | BadBlock)
+    }
+}
+
+/// Scenarios that draw so many faults.
+pub const DRAWN: [(&str, usize); 2] = [("pairs", 2), ("triples", 3)];
+
+/// Combinations that have lost writes or stopped a cluster.
+const FIXED: [(&str, [Fault; 3]); 6] = [
+    ("emptied-beside-behind", [Emptied, Behind, Off]),
+    ("two-reverted", [Reverted, Reverted, Spared]),
+    ("bad-block-beside-off", [BadBlock, Off, Spared]),
+    ("lost-current-beside-off", [LostCurrent, Off, Spared]),
+    ("only-copy-returns-last", [Reverted, Behind, Off]),
+    ("only-copy-is-damaged", [Reverted, Behind, LostCurrent]),
+];
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    let drawn = DRAWN.into_iter().map(|(name, _)| name);
+    FIXED.into_iter().map(|(name, _)| name).chain(drawn)
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Whether writes were accepted steadily, before and after the members that were off returned.
+    progress: [bool; 2],
+    lost_writes: bool,
+}
+
+impl Outcome {
+    /// The second rule.
+    pub fn is_worse_than(&self, baseline: &Outcome) -> bool {
+        let mut phases = self.progress.into_iter().zip(baseline.progress);
+        !baseline.lost_writes && phases.any(|(own, plain)| plain && !own)
+    }
+}
+
+fn draw(world: &mut World, scenario: &str) -> [Fault; 3] {
+    let fixed = FIXED.into_iter().find(|(name, _)| *name == scenario);
+    let count = DRAWN
+        .into_iter()
+        .find(|(name, _)| *name == scenario)
+        .map_or(0, |(_, count)| count);
+    loop {
+        let mut faults = fixed.map_or([Spared; 3], |(_, faults)| faults);
+        faults[..count].fill_with(|| *FAULTS.choose(&mut world.random).expect("it is not empty"));
+        faults.shuffle(&mut world.random);
+        // The writes need a majority.
+        if faults.iter().filter(|fault| **fault == Behind).count() < 2 {
+            return faults;
+        }
+    }
+}
+
+/// Panics if the first or third rule is broken.
+pub fn play(world: &mut World, scenario: &str) -> Outcome {
+    world.history.lock().stop = true;
+    world.history.lock().watches.clear();
+    let faults = draw(world, scenario);
+    println!("seed {}: {faults:?}", world.seed);
+    let backups = write(world, faults);
+    let tables = Vec::from_iter((0..3).map(|at| strike(world, at, faults[at], &backups[at])));
+    let mut order = [0, 1, 2];
+    order.shuffle(&mut world.random);
+    for at in order.into_iter().filter(|at| faults[*at] != Off) {
+        world.switch_on(at);
+        let pause = world.random.random_range(0..8_000);
+        world.pass(pause);
+    }
+    let first = makes_progress(world);
+    let voters = faults.iter().filter(|fault| fault.may_vote_first()).count();
+    assert!(
+        !first || voters >= 2,
+        "a member that has lost its data has voted"
+    );
+    if first
+        && let Some(leader) = world.leader()
+        && faults.contains(&Spared)
+    {
+        assert!(
+            world.hosts[leader]
+                .store()
+                .is_some_and(|store| store.damage().is_none()),
+            "a damaged member still leads"
+        );
+    }
+    (0..3).for_each(|at| world.switch_on(at));
+    let second = makes_progress(world);
+    let lost_writes = second && kept(world) < KEPT;
+    if lost_writes && faults.iter().any(|fault| fault.keeps_the_writes()) {
+        world.require("the lost writes raise an alarm", |world| has_alarm(world));
+    }
+    assert!(
+        lost_writes || !has_alarm(world) || !second,
+        "an alarm without a loss"
+    );
+    for (at, tables) in tables.iter().enumerate() {
+        for (file, bytes) in tables {
+            let aside = world
+                .data(at)
+                .join("lost+found/repair-1/state")
+                .join(file.file_name().expect("it has one"));
+            let found = fs::read(aside).or_else(|_| fs::read(file));
+            assert!(
+                found.is_ok_and(|found| found == *bytes),
+                "{} was erased",
+                file.display()
+            );
+        }
+    }
+    Outcome {
+        progress: [first, second],
+        lost_writes,
+    }
+}
+
+/// Has the writes acknowledged. Returns each member's data from before them.
+fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
+    world.calm();
+    world.hosts.iter_mut().for_each(|host| host.tampered = true);
+    for at in (0..3).filter(|at| faults[*at] == BadBlock) {
+        world.flush_blob(at);
+    }
+    world.pass(1_500);
+    let backups = [0, 1, 2].map(|at| Backup::of(&world.data(at)));
+    for at in (0..3).filter(|at| faults[*at] == Behind) {
+        world.switch_off(at);
+    }
+    let writer = world.serving()[0];
+    for key in (0..KEPT).map(|number| format!("kept-{number}")) {
+        world.require("a write is acknowledged", |world| {
+            world.put(writer, &key, 0).is_ok()
+        });
+    }
+    // A log shows that an entry is committed only with a later write.
+    world.require_steady_progress(writer);
+    world.pass(2_500);
+    backups
+}
+
+/// Returns the tables that the fault has left, and that no start may erase.
+fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) -> Vec<(PathBuf, Vec<u8>)> {
+    if !matches!(fault, Spared | Behind | BadBlock) {
+        world.switch_off(at);
+    }
+    let state = world.state(at);
+    match fault {
+        Spared | Behind | Off => {}
+        Reverted => backup.restore(&world.data(at)),
+        Emptied => [world.data(at).join("log"), state]
+            .iter()
+            .try_for_each(fs::remove_dir_all)
+            .expect("they are there"),
+        LostLog => world.delete_segments(at),
+        BadBlock => world.break_blobs(at),
+        LostCurrent => {
+            fs::remove_file(state.join("CURRENT")).expect("it is there");
+            let mut tables = files_in(&state);
+            tables.retain(|file| file.extension().is_some_and(|extension| extension == "sst"));
+            let read = |file: PathBuf| (file.clone(), fs::read(file).expect("it is there"));
+            return tables.into_iter().map(read).collect();
+        }
+    }
+    Vec::new()
+}
+
+/// Whether a write succeeds each second for longer than the interval of the hash check, which meets every bad block.
+fn makes_progress(world: &mut World) -> bool {
+    const SECONDS: u32 = 15;
+    let (end, mut streak) = (world.net.now() + LIMIT * MILLI, 0);
+    while streak < SECONDS && (streak > 0 || world.net.now() < end) {
+        let begun = world.net.now();
+        let is_written = world
+            .leader()
+            .is_some_and(|at| world.put(at, "probe", 0).is_ok());
+        streak = if is_written && world.net.now() - begun < 2_000 * MILLI {
+            streak + 1
+        } else {
+            0
+        };
+        world.pass(1_000);
+    }
+    streak == SECONDS
+}
+
+/// How many of the writes the cluster has.
+fn kept(world: &mut World) -> usize {
+    let mut found = None;
+    world.require("the writes are read", |world| {
+        let request = RangeRequest {
+            range: KeyRange::prefix("kept-"),
+            ..RangeRequest::default()
+        };
+        let pending = world
+            .leader()
+            .map(|at| world.call(at, |store| async move { store.range(request).await }));
+        found = pending.and_then(|pending| world.await_response(&pending, 10_000)?.ok());
+        found.is_some()
+    });
+    found.map_or(0, |response| response.kvs.len())
+}
+
+/// Whether the leader reports diverged data, whose log exists.
+fn has_alarm(world: &World) -> bool {
+    let store = world.leader().and_then(|at| world.hosts[at].store());
+    let members = store
+        .map(|store| store.health().members)
+        .unwrap_or_default();
+    members
+        .iter()
+        .flat_map(|member| member.diverged_data())
+        .any(|path| path.join("log").exists())
+}
