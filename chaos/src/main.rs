@@ -4,6 +4,7 @@
 //! Kubernetes, `volumes` as databases on real nodes), injects faults by a seeded schedule (`faults`), and records every call and
 //! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject. `power_loss` records
 //! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
+//! `file_sweep` removes, truncates, reverts and damages each file of a data directory in turn.
 //! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load; `operations` follows
 //! the manual's procedures.
 
@@ -15,6 +16,7 @@ mod cluster;
 mod command;
 mod failover;
 mod faults;
+mod file_sweep;
 mod history;
 mod kube;
 mod load;
@@ -60,6 +62,8 @@ enum Command {
     Rollout(rollout::RolloutArgs),
     /// Record a store's disk, and start stores on what losses of power may leave of it; fails if anything is missing.
     PowerLoss(power_loss::PowerLossArgs),
+    /// Remove, truncate, revert and damage each file of a member in turn; fails if a start then serves wrong data, or erases any.
+    FileSweep(file_sweep::FileSweepArgs),
     /// Slow every member's fsync down under load; fails if the store does not bear it.
     SlowDisk(slow_disk::SlowDiskArgs),
 }
@@ -87,6 +91,9 @@ async fn main() -> anyhow::Result<()> {
         Command::Rollout(args) => tokio::task::spawn_blocking(move || rollout::run(&args)).await?,
         Command::PowerLoss(args) => {
             tokio::task::spawn_blocking(move || power_loss::run(&args)).await?
+        }
+        Command::FileSweep(args) => {
+            tokio::task::spawn_blocking(move || file_sweep::run(&args)).await?
         }
         Command::SlowDisk(args) => tokio::task::spawn_blocking(|| slow_disk::run(args)).await?,
     }

@@ -135,6 +135,13 @@ fn a_loss_of_power_at_any_moment_loses_nothing_acknowledged() -> Result<()> {
 }
 
 #[test]
+fn a_lost_or_damaged_file_loses_nothing_acknowledged() -> Result<()> {
+    let printed = run_chaos("file-sweep", &["--megabytes=2", "--faults=8"])?;
+    contains(&printed, "8 of 8 faults on one of 1")?;
+    contains(&printed, "8 of 8 faults on one of 3")
+}
+
+#[test]
 fn procedures_of_the_manual_change_only_what_they_announce() -> Result<()> {
     let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
     let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];

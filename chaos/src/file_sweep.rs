@@ -1,0 +1,280 @@
+//! `chaos file-sweep`: each file of a real data directory is removed, truncated, reverted and damaged in turn, on a sole member
+//! and on one of three.
+//!
+//! Every start must either serve all acknowledged writes or refuse, and after it has refused, putting the file back must restore
+//! everything. The other members must serve throughout.
+
+mod files;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use clap::Args;
+use tokio::time::{Instant, sleep, timeout};
+use xebec_proto::etcdserverpb as pb;
+
+use crate::bench::store::Client;
+use crate::cluster::{Cluster, Level, Setting, tail};
+use crate::random::Random;
+use crate::run::{beside, in_one_thread};
+use files::Fault;
+
+/// How long a start may take, with a repair.
+const START_LIMIT: Duration = Duration::from_secs(30);
+/// Values of this size are stored in blob files.
+const LARGE_BYTES: u64 = 256 << 10;
+const LARGE_KEYS: u64 = 8;
+const SMALL_WRITES: usize = 50;
+
+#[derive(Args, Clone)]
+pub struct FileSweepArgs {
+    /// Sizes of the clusters.
+    #[arg(long, value_delimiter = ',', default_value = "1,3")]
+    members: Vec<usize>,
+    /// What is written in each of two runs before the sweep, MiB. With the default, the log no longer holds the first writes.
+    #[arg(long, default_value_t = 60)]
+    megabytes: u64,
+    /// Only the files whose path contains one of these.
+    #[arg(long, value_delimiter = ',', value_name = "TEXT")]
+    files: Vec<String>,
+    /// At most so many faults on each cluster, drawn by the seed.
+    #[arg(long)]
+    faults: Option<usize>,
+    /// Decides what is written and drawn.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The store [default: `xebec` beside this program].
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Members' data and logs are here. What was there is removed.
+    #[arg(long, value_name = "DIR", default_value = "file-sweep")]
+    data_dir: PathBuf,
+}
+
+pub fn run(args: &FileSweepArgs) -> Result<()> {
+    in_one_thread(async {
+        let mut failures = 0;
+        for members in &args.members {
+            failures += Sweep::prepare(args, *members).await?.run(args).await?;
+        }
+        ensure!(failures == 0, "{failures} faults lost data");
+        Ok(())
+    })
+}
+
+struct Sweep {
+    cluster: Cluster,
+    random: Random,
+    acknowledged: BTreeMap<Bytes, Bytes>,
+}
+
+impl Sweep {
+    /// Writes, stops, writes more and kills, so that the last writes are only in the log. Both moments are saved.
+    async fn prepare(args: &FileSweepArgs, members: usize) -> Result<Self> {
+        let program = args.program.clone().map_or_else(|| beside("xebec"), Ok)?;
+        let setting = Setting {
+            witness: false,
+            level: Level::Store,
+            program: std::path::absolute(program)?,
+            upgrade_to: None,
+            members,
+            agents: 0,
+            folder: std::path::absolute(args.data_dir.join(members.to_string()))?,
+            loopback: true,
+            round_trip: Duration::ZERO,
+            slow_fsync: None,
+            clock_offset: None,
+            disk_bytes: None,
+            environment: Vec::new(),
+        };
+        let mut sweep = Self {
+            cluster: Cluster::start(&setting).await?,
+            random: Random::new(args.seed),
+            acknowledged: BTreeMap::new(),
+        };
+        sweep.write(args.megabytes << 20).await?;
+        for member in &mut sweep.cluster.members {
+            member.stop(START_LIMIT).await?;
+        }
+        files::copy(&sweep.cluster.members[0].data(), &sweep.older())?;
+        sweep.cluster.start_all()?;
+        sweep.write(args.megabytes << 20).await?;
+        sweep.kill_all().await?;
+        for at in 0..members {
+            files::copy(&sweep.cluster.members[at].data(), &sweep.saved(at))?;
+        }
+        Ok(sweep)
+    }
+
+    fn older(&self) -> PathBuf {
+        self.cluster.folder().join("older")
+    }
+
+    fn saved(&self, member: usize) -> PathBuf {
+        self.cluster.folder().join(format!("saved-{member}"))
+    }
+
+    async fn write(&mut self, bytes: u64) -> Result<()> {
+        let url = self.cluster.urls().remove(0);
+        Client::wait_ready(&url, START_LIMIT).await?;
+        let client = Client::connect(&url).await?;
+        let large =
+            (0..bytes / LARGE_BYTES).map(|at| (format!("large/{}", at % LARGE_KEYS), LARGE_BYTES));
+        let first = self.acknowledged.len();
+        let small = (first..first + SMALL_WRITES).map(|at| (format!("small/{at}"), 256));
+        for (key, bytes) in large.chain(small) {
+            let words = (0..bytes / 8).flat_map(|_| self.random.next().to_le_bytes());
+            let put = pb::PutRequest {
+                key: key.into(),
+                value: words.collect(),
+                ..Default::default()
+            };
+            client.put(&put).await?;
+            self.acknowledged.insert(put.key, put.value);
+        }
+        Ok(())
+    }
+
+    async fn kill_all(&mut self) -> Result<()> {
+        for member in &mut self.cluster.members {
+            member.kill().await?;
+        }
+        Ok(())
+    }
+
+    /// The faults that change a file of the first member.
+    fn faults(&mut self, args: &FileSweepArgs) -> Result<Vec<(PathBuf, Fault)>> {
+        let (saved, older) = (self.saved(0), self.older());
+        let mut all = files::list(&saved)?;
+        let newest_segment = all
+            .iter()
+            .rfind(|file| {
+                file.extension().is_some_and(|end| end == "log") && file.starts_with("log")
+            })
+            .cloned();
+        let is_wanted = |file: &Path| {
+            args.files
+                .iter()
+                .any(|text| file.to_string_lossy().contains(text))
+        };
+        all.retain(|file| args.files.is_empty() || is_wanted(file));
+        let mut faults = Vec::new();
+        for (file, fault) in all
+            .iter()
+            .flat_map(|file| Fault::ALL.map(|fault| (file, fault)))
+        {
+            // Nothing tells that from a sole member whose last writes never happened (ADR 0095).
+            let is_restore = self.cluster.members.len() == 1
+                && fault == Fault::Revert
+                && Some(file) == newest_segment.as_ref();
+            if !is_restore && fault.changes(&saved.join(file), &older.join(file))? {
+                faults.push((file.clone(), fault));
+            }
+        }
+        while args.faults.is_some_and(|most| faults.len() > most) {
+            faults.remove(self.random.below(faults.len() as u64) as usize);
+        }
+        Ok(faults)
+    }
+
+    /// Returns how many faults failed.
+    async fn run(mut self, args: &FileSweepArgs) -> Result<usize> {
+        let (faults, members) = (self.faults(args)?, self.cluster.members.len());
+        let mut failures = 0;
+        for (file, fault) in &faults {
+            let outcome = self.attempt(file, *fault).await;
+            failures += usize::from(outcome.is_err());
+            let outcome = outcome.map_or_else(|error| format!("FAILED: {error:#}"), str::to_owned);
+            println!(
+                "{fault:?} {} on one of {members}: {outcome}",
+                file.display()
+            );
+            self.kill_all().await?;
+        }
+        println!(
+            "{} of {} faults on one of {members} lost nothing",
+            faults.len() - failures,
+            faults.len()
+        );
+        self.cluster.stop().await?;
+        Ok(failures)
+    }
+
+    async fn attempt(&mut self, file: &Path, fault: Fault) -> Result<&'static str> {
+        let members = self.cluster.members.len();
+        for at in 0..members {
+            files::copy(&self.saved(at), &self.cluster.members[at].data())?;
+        }
+        let target = self.cluster.members[0].data().join(file);
+        fault.apply(&target, &self.older().join(file))?;
+        self.cluster.start_all()?;
+        for other in 1..members {
+            ensure!(self.serves(other).await?, "another member does not serve");
+        }
+        if self.serves(0).await? {
+            return Ok("it serves everything");
+        }
+        self.cluster.members[0].kill().await?;
+        files::copy_file(&self.saved(0).join(file), &target)?;
+        self.cluster.start_member(0)?;
+        let log = self.cluster.members[0].log();
+        ensure!(
+            self.serves(0).await?,
+            "it does not serve with the file put back:\n{}",
+            tail(&log)
+        );
+        Ok("it refuses, and serves everything with the file put back")
+    }
+
+    /// Whether the member comes to serve all keys. Fails if it serves anything else than what was acknowledged.
+    async fn serves(&mut self, member: usize) -> Result<bool> {
+        let (url, deadline) = (
+            self.cluster.urls().remove(member),
+            Instant::now() + START_LIMIT,
+        );
+        while Instant::now() < deadline && self.cluster.members[member].runs()? {
+            if let Ok(Ok(found)) = timeout(START_LIMIT, everything(&url)).await {
+                let same = found
+                    .iter()
+                    .filter(|(key, value)| self.acknowledged.get(*key) == Some(value));
+                let (same, all) = (same.count(), self.acknowledged.len());
+                ensure!(
+                    found == self.acknowledged,
+                    "member {member} serves {same} of {all} values"
+                );
+                return Ok(true);
+            }
+            // Nobody repairs a sole member that responds, and cannot read its values.
+            let is_alone = self.cluster.members.len() == 1;
+            if is_alone
+                && Client::wait_ready(&url, Duration::ZERO).await.is_ok()
+                && everything(&url).await.is_err()
+            {
+                break;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(false)
+    }
+}
+
+async fn everything(url: &str) -> Result<BTreeMap<Bytes, Bytes>> {
+    let all = pb::RangeRequest {
+        key: Bytes::from_static(b"\0"),
+        range_end: Bytes::from_static(b"\0"),
+        ..Default::default()
+    };
+    let response = Client::connect(url)
+        .await?
+        .range(&all)
+        .await
+        .context("range")?;
+    Ok(response
+        .kvs
+        .into_iter()
+        .map(|kv| (kv.key, kv.value))
+        .collect())
+}
