@@ -29,6 +29,24 @@ impl Front {
     fn members_header(&self) -> Option<pb::ResponseHeader> {
         self.header(0)
     }
+
+    /// etcd's strict reconfiguration check: the voters that respond must be a majority of the cluster with one more member.
+    async fn check_quorum_after_add(&self) -> Result<(), store::Error> {
+        let holds = || {
+            let mut voters = self.store.health().members;
+            voters.retain(|member| self.store.has_vote(member.id));
+            let responding = voters.iter().filter(|member| member.responds).count();
+            voters.len() == 1 || 2 * responding > voters.len() + 1
+        };
+        // A voter that has just started counts from its next probe on.
+        for _ in 0..2 {
+            if holds() {
+                return Ok(());
+            }
+            tokio::time::sleep(store::limits::PROBE_INTERVAL).await;
+        }
+        holds().then_some(()).ok_or(store::Error::Unhealthy)
+    }
 }
 
 #[tonic::async_trait]
@@ -38,6 +56,7 @@ impl Cluster for Front {
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         self.require_root().await?;
+        self.check_quorum_after_add().await.map_err(status)?;
         let request = request.into_inner();
         let added = self
             .store

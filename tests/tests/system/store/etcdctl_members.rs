@@ -55,6 +55,28 @@ fn a_learner_learns_until_it_is_promoted() -> Result<()> {
     cluster.check_hashes(&[0, 1, 2, at])
 }
 
+#[test]
+fn no_member_is_added_while_one_of_three_is_down() -> Result<()> {
+    let mut cluster = StoreCluster::found(&[])?;
+    let at = cluster.add("m3", Vec::new())?;
+    let add = format!("member add m3 --peer-urls={}", cluster.members[at].peer);
+    cluster.kill(2)?;
+    eventually("two members write", WAIT_TIMEOUT, || {
+        cluster.etcdctl(&[0], "put a 1")
+    })?;
+    // Until the next probe has failed, a request with a used address gets another error, and adds nobody.
+    let used = format!("member add again --peer-urls={}", cluster.members[0].peer);
+    eventually("it is rejected", WAIT_TIMEOUT, || {
+        let ctl = cluster.ctls(&[0])?.swap_remove(1);
+        ctl.fail(&used, "unhealthy cluster")?;
+        ctl.fail(&add, "unhealthy cluster")
+    })?;
+    cluster.start(2)?;
+    eventually("it is added", WAIT_TIMEOUT, || {
+        cluster.etcdctl(&[0], &add).map(drop)
+    })
+}
+
 fn cluster_id_of(ctl: &Etcdctl, peer: &str) -> Result<String> {
     let listed = ctl.ok("member list")?;
     let own = listed.lines().find(|line| line.contains(peer));
