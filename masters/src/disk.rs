@@ -17,7 +17,8 @@ const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
     --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
-const FIX_DAMAGE: &str = "a repair needs three voters. With a second master, remove this one there and rejoin it. Otherwise try \
+const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for three \
+    times the datastore. With only two masters, remove this one on the other and rejoin it. With one, try \
     `xebec snapshot save` before this master stops, and run `xebec cluster restore` with the newest snapshot";
 const FIX_CORRUPT: &str =
     "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
@@ -36,6 +37,7 @@ pub async fn monitor(
             report(&store, &server, &check),
             crate::alarms::keep_clearing(&store, quota_bytes),
             crate::peers::keep_recording(&store, &server),
+            crate::unstarted::keep_removing(&store),
             share_reserve(&store)
         );
     };

@@ -339,7 +339,7 @@ fn status(error: Error) -> Status {
         | Error::LeaderChanged
         | Error::Stopped => Status::service_unavailable(error.to_string()),
         Error::NotEnoughStarted => Status::service_unavailable(
-            "another master is still joining, or too many masters are down",
+            "another master is still joining, or too many masters are down; one that never starts is removed after five minutes",
         ),
         Error::MemberNotFound => Status::new(404, Reason::NotFound, error.to_string()),
         error => refused(error.to_string()),

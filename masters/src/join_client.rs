@@ -3,18 +3,22 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use health::Health;
+use health::{Check, Health};
 use http::header::CONTENT_TYPE;
 use kube::config::AuthInfo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::join_token::{self, JoinToken, Token};
 use crate::pre_shared::{ExchangeError, exchange};
+use crate::unstarted;
 
-/// How often a cluster that cannot decide is asked again, and the first wait; each further one is twice as long.
-const ATTEMPTS: u32 = 5;
+/// For how long a cluster that cannot decide is asked again. That outlasts another master's failed join.
+const UNAVAILABLE_TIMEOUT: Duration = unstarted::EXPIRY.saturating_add(Duration::from_secs(60));
+/// The first wait; each further one is twice as long.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
+const MAX_RETRY: Duration = Duration::from_secs(8);
 /// Between exchanges of a pre-shared token that succeed, since each creates a Secret.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -48,17 +52,16 @@ pub async fn ask<T: DeserializeOwned>(
     node_key: Option<String>,
     health: &Health,
 ) -> Result<(T, JoinToken)> {
+    let check = health.check("join", "start that master, or correct --join");
     let pre_shared = match token {
         Token::PreShared(token) => token,
         Token::Generated(token) => {
-            let response = ask_with(role, first, token, request, node_key).await?;
-            return Ok((
-                response.map_err(|error| explained(role, first, error))?,
-                token.clone(),
-            ));
+            let response = ask_with(role, first, token, request, node_key, &check).await?;
+            let response = response.map_err(|error| explained(role, first, error))?;
+            check.pass();
+            return Ok((response, token.clone()));
         }
     };
-    let check = health.check("join", "start that master, or correct --join");
     let mut backoff = FIRST_RETRY;
     loop {
         let token = match exchange(first, role.token, pre_shared).await {
@@ -69,7 +72,7 @@ pub async fn ask<T: DeserializeOwned>(
             }
             exchanged => exchanged?,
         };
-        let error = match ask_with(role, first, &token, request, node_key.clone()).await {
+        let error = match ask_with(role, first, &token, request, node_key.clone(), &check).await {
             Ok(Ok(response)) => {
                 check.pass();
                 return Ok((response, token));
@@ -97,11 +100,14 @@ async fn ask_with<T: DeserializeOwned>(
     token: &JoinToken,
     request: &(impl Serialize + Sync),
     node_key: Option<String>,
+    check: &Check,
 ) -> Result<Result<T, kube::Error>> {
     // Nothing secret is sent before this has found the cluster that the token names.
     let ca = node::cluster_ca(first, &token.ca_hash).await?;
     let mut config = kube::Config::new(first.parse().context("--join")?);
     config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
+    // kube would repeat a 503 for minutes, and in silence.
+    config.default_retry = false;
     config.auth_info = AuthInfo {
         token: Some(token.bootstrap.to_string().into()),
         ..AuthInfo::default()
@@ -112,18 +118,25 @@ async fn ask_with<T: DeserializeOwned>(
     }
     let client = kube::Client::try_from(config)?;
     let body = serde_json::to_vec(request)?;
-    let mut delay = FIRST_RETRY;
-    for _ in 0..ATTEMPTS {
+    let (mut delay, deadline) = (FIRST_RETRY, Instant::now() + UNAVAILABLE_TIMEOUT);
+    loop {
         match ask_once(&client, role, body.clone()).await {
-            Err(kube::Error::Api(status)) if status.code == 503 => {
-                tracing::info!(reason = status.message, retry_in = ?delay, "cannot join as a {} yet; retrying", role.name);
+            Err(kube::Error::Api(status))
+                if matches!(status.code, 429 | 503 | 504) && Instant::now() < deadline =>
+            {
+                check.fail_with_fix(
+                    format!(
+                        "waiting to join at {first} as a {}: {}",
+                        role.name, status.message
+                    ),
+                    "see `xebec status` on that master".to_owned(),
+                );
                 tokio::time::sleep(delay).await;
-                delay *= 2;
+                delay = MAX_RETRY.min(2 * delay);
             }
             response => return Ok(response),
         }
     }
-    Ok(ask_once(&client, role, body).await)
 }
 
 async fn ask_once<T: DeserializeOwned>(

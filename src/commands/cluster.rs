@@ -3,13 +3,36 @@
 mod failover;
 mod locate;
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, anyhow, ensure};
+use kube::client::ClientBuilder;
+use kube::client::retry::RetryPolicy;
 use kube::config::KubeConfigOptions;
 use kube::{Client, Config};
+use tower::ServiceBuilder;
 
 use crate::cli::ClusterArgs;
 
 pub use failover::{Connection, record_masters};
+
+/// A client that repeats a 429, 503 or 504 for some seconds, which covers an election. kube's default goes on for minutes, and in
+/// silence.
+fn connect(mut config: Config) -> kube::Result<Client> {
+    const RETRIES: u32 = 8;
+    const QUEUED_REQUESTS: usize = 1024;
+    config.default_retry = false;
+    let policy = RetryPolicy::new(
+        Duration::from_millis(20),
+        Duration::from_secs(2),
+        RETRIES,
+        true,
+    );
+    let layers = ServiceBuilder::new()
+        .retry(policy.expect("the delays ascend"))
+        .buffer(QUEUED_REQUESTS);
+    Ok(ClientBuilder::try_from(config)?.with_layer(&layers).build())
+}
 
 impl ClusterArgs {
     /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
@@ -73,7 +96,7 @@ impl ClusterArgs {
     pub async fn client_of(&self, url: &str) -> Result<Client> {
         let mut config = self.config().await?;
         config.cluster_url = url.parse()?;
-        Ok(Client::try_from(config)?)
+        Ok(connect(config)?)
     }
 
     /// The port of the API that the kubeconfig names.

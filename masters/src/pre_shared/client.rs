@@ -48,6 +48,8 @@ pub async fn exchange(
     config.accept_invalid_certs = true;
     config.root_cert = Some(Vec::new());
     config.connect_timeout = Some(CONNECT_TIMEOUT);
+    // Callers retry, and say why.
+    config.default_retry = false;
     let client = Client::try_from(config).map_err(classified)?;
     let mut failure = ExchangeError::NotSet;
     for scope in Scope::admitting(role) {

@@ -59,6 +59,7 @@ async fn time_at(url: &str) -> Result<Timestamp> {
     // No credentials are sent, and with a wrong clock no certificate is valid.
     config.accept_invalid_certs = true;
     config.root_cert = Some(Vec::new());
+    config.default_retry = false;
     let request = http::Request::get("/livez").body(Vec::new().into())?;
     let response = kube::Client::try_from(config)?.send(request).await?;
     let date = response

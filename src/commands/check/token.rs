@@ -63,6 +63,7 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
     let mut config = Config::new(url.parse()?);
     config.root_cert = Some(vec![node::pem_der(ca.as_bytes())?]);
     config.auth_info.token = Some(token.bootstrap.to_string().into());
+    config.default_retry = false;
     let spec = match role {
         Role::Agent(_) => {
             json!({"resourceAttributes": {"verb": "create", "group": "certificates.k8s.io", "resource": "certificatesigningrequests"}})

@@ -49,7 +49,7 @@ impl Connection {
     pub async fn open(cluster: &ClusterArgs) -> Result<Self> {
         let config = cluster.config().await?;
         let mut connection = Self {
-            client: Client::try_from(config.clone())?,
+            client: super::connect(config.clone())?,
             server: config
                 .cluster_url
                 .authority()
@@ -121,7 +121,7 @@ impl Connection {
 
 async fn probe_at(mut config: Config, server: String) -> Option<(State, Client, String)> {
     config.cluster_url = format!("https://{server}").parse().ok()?;
-    let client = Client::try_from(config).ok()?;
+    let client = super::connect(config).ok()?;
     Some((probe(&client).await, client, server))
 }
 

@@ -1,0 +1,92 @@
+//! The leader removes a member that was added and never started. While it is listed, it can keep every other master from joining.
+//!
+//! k3s does the same with a learner that makes no progress. `xebec store` does not, because etcd does not.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_store::Store;
+use tokio::time::{Instant, sleep};
+
+/// For how long a member that has never started may be silent.
+pub const EXPIRY: Duration = Duration::from_secs(300);
+const PERIOD: Duration = Duration::from_secs(2);
+
+/// Since when each unstarted member has been silent. Every master keeps count, so that an election does not restart the wait.
+#[derive(Default)]
+struct Silence(BTreeMap<u64, Instant>);
+
+impl Silence {
+    /// Takes the members that are silent `now`, and returns those that have been for too long.
+    fn expired(&mut self, silent: &[u64], now: Instant) -> Vec<u64> {
+        self.0.retain(|id, _| silent.contains(id));
+        let mut expired = silent.to_vec();
+        expired.retain(|id| now - *self.0.entry(*id).or_insert(now) >= EXPIRY);
+        expired
+    }
+}
+
+/// Never returns.
+pub async fn keep_removing(store: &Store) {
+    let mut silence = Silence::default();
+    loop {
+        sleep(PERIOD).await;
+        for id in silence.expired(&silent_members(store).await, Instant::now()) {
+            if !store.leader().is_leader {
+                break;
+            }
+            let member = format!("{id:x}");
+            match store.member_remove(id).await {
+                Ok(_) => tracing::warn!(
+                    member,
+                    "removed a member that has not started within {} minutes of its join",
+                    EXPIRY.as_secs() / 60
+                ),
+                Err(error) => {
+                    tracing::warn!(member, %error, "failed to remove a member that never started; retrying")
+                }
+            }
+        }
+    }
+}
+
+/// One that responds is still receiving the data, and a learner was added by an operator.
+async fn silent_members(store: &Store) -> Vec<u64> {
+    let (members, health) = (
+        store.members(false).await.unwrap_or_default(),
+        store.health(),
+    );
+    let responds = |id| {
+        health
+            .members
+            .iter()
+            .any(|member| member.id == id && member.responds)
+    };
+    let unstarted = members
+        .iter()
+        .filter(|member| member.name.is_empty() && !member.is_learner);
+    unstarted
+        .map(|member| member.id)
+        .filter(|id| !store.has_vote(*id) && !responds(*id))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unbroken_silence_expires() {
+        let (mut silence, start) = (Silence::default(), Instant::now());
+        for (seconds, silent, expired) in [
+            (0, &[1, 2][..], &[][..]),
+            (200, &[1], &[]),
+            (299, &[1, 2], &[]),
+            (300, &[1, 2], &[1]),
+            (599, &[2], &[2]),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(silence.expired(silent, now), expired, "after {seconds} s");
+        }
+    }
+}
