@@ -57,8 +57,7 @@ for number in $AGENTS; do
     curl -sf -m 5 "http://$NETWORK.$number:30080"
 done
 echo
-# On an overloaded machine a master can miss a single probe.
-"$XEBEC" status || "$XEBEC" status
+"$XEBEC" status
 
 cat <<EOF
 

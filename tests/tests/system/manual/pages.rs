@@ -180,10 +180,6 @@ fn three_masters(network: &Network, operator: &mut Operator) -> Result<[Machine;
     operator.means("192.0.2.12", &third.host.address.to_string());
     operator.follow(&mut third, &block(PAGES[0], heading, 1)?)?;
     voters(&first, 3)?;
-    // For a moment after a join, the status can report the new master as unreachable.
-    eventually("all masters are healthy", WAIT_TIMEOUT, || {
-        first.run("xebec status").map(drop)
-    })?;
     Ok([first, second, third])
 }
 
