@@ -33,22 +33,8 @@ impl Contents {
         if let Some(token) = token {
             stored_keys::bundle_of(&member, &token.parse()?)?.add_root_keys(scratch)?;
         }
-        let entries = member
-            .range(KeyRange::prefix("/"))?
-            .into_iter()
-            .map(|kv| Entry {
-                key: kv.key,
-                value: kv.value,
-                create_revision: kv.create_revision.unsigned_abs(),
-                mod_revision: kv.mod_revision.unsigned_abs(),
-                lease: 0,
-            });
-        let mut objects: Vec<Entry> = entries.collect();
-        decrypt_entries(
-            &mut objects,
-            token.map(|_| scratch.join(ENCRYPTION_KEY_FILE)).as_deref(),
-        )?;
-        objects.retain(|entry| entry.key.starts_with(b"/registry/"));
+        let root_key = token.map(|_| scratch.join(ENCRYPTION_KEY_FILE));
+        let objects = objects(&member, root_key.as_deref())?;
         let record = member
             .get(&settings::KEY)?
             .map(|json| serde_json::from_slice::<settings::Record>(&json));
@@ -58,4 +44,19 @@ impl Contents {
             settings: record.transpose()?.map(|record| record.settings),
         })
     }
+}
+
+/// The API's objects in a member's data. Without the file of the root key, Secrets are left out.
+pub(crate) fn objects(member: &StoppedMember, root_key: Option<&Path>) -> Result<Vec<Entry>> {
+    let stored = member.range(KeyRange::prefix("/"))?;
+    let mut objects = Vec::from_iter(stored.into_iter().map(|kv| Entry {
+        key: kv.key,
+        value: kv.value,
+        create_revision: kv.create_revision.unsigned_abs(),
+        mod_revision: kv.mod_revision.unsigned_abs(),
+        lease: 0,
+    }));
+    decrypt_entries(&mut objects, root_key)?;
+    objects.retain(|entry| entry.key.starts_with(b"/registry/"));
+    Ok(objects)
 }

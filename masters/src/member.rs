@@ -220,9 +220,9 @@ fn log_new_address(store: &Store, now: &[String]) {
 /// `xebec server --cluster-reset`
 pub async fn reset(server: &Path) -> Result<()> {
     let server = server.to_owned();
-    let aside = tokio::task::spawn_blocking(move || super::reset::reset(&server))
+    let aside = tokio::task::spawn_blocking(move || super::reset::reset(&server, false))
         .await?
-        .context("--cluster-reset")?;
+        .context("--cluster-reset, which is `xebec cluster reset` without its flags")?;
     tracing::info!(
         old_data = %aside.display(),
         "this master is a cluster of one now: start it again without --cluster-reset, then run `xebec cluster rejoin` on the others"

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
 use std::time::Duration;
 
 use health::Problem;
@@ -90,6 +91,10 @@ impl Redundancy {
             }
             all.problems
                 .extend(problem.map(|problem| (who.clone(), problem)));
+            // The member itself is healthy again, so these cost no redundancy.
+            let finished = health.diverged_data().filter(|_| !health.is_repairing());
+            all.problems
+                .extend(finished.map(|path| (who.clone(), diverged(path))));
             all.notes.extend(
                 health
                     .repairs
@@ -140,6 +145,20 @@ fn problem(check: &str, cause: impl Into<String>, fix: &str) -> Problem {
     }
 }
 
+/// It lasts until an operator has deleted the directory.
+fn diverged(old_data: &Path) -> Problem {
+    let path = old_data.display();
+    problem(
+        "diverged",
+        format!(
+            "its data contradicted the cluster's and was replaced, so {path} may hold acknowledged writes that the cluster lacks"
+        ),
+        &format!(
+            "list and export them there with `xebec cluster diff {path}`, apply those that you need, and then delete that directory"
+        ),
+    )
+}
+
 /// The gravest reason why a majority cannot count on this member.
 fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
     let round_trip = member.round_trip.unwrap_or_default();
@@ -147,7 +166,16 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         .repairs
         .iter()
         .find(|repair| repair.finished_unix_seconds.is_none());
-    Some(if let Some(repair) = unfinished {
+    Some(if member.responds && member.missing_bytes > 0 {
+        problem(
+            "space",
+            "it waits for disk space to take the leader's data",
+            &format!(
+                "free at least {} MiB more on the disk of its data directory",
+                member.missing_bytes.div_ceil(1 << 20)
+            ),
+        )
+    } else if let Some(repair) = unfinished {
         problem(
             "repair",
             format!("it is replacing its data, because {}", repair.cause),
@@ -169,7 +197,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         problem(
             "hash",
             "its data differs from another member's, and no majority shows which is right",
-            "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it",
+            "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it. No new master gets data until then",
         )
     } else if member.lag >= MAX_LAG {
         problem(
@@ -204,6 +232,7 @@ fn note_of(who: &str, repair: &Repair, now: Timestamp) -> Option<String> {
         repair.cause.trim_end_matches('.')
     );
     match &repair.old_data {
+        Some(_) if repair.diverged => None,
         Some(path) => Some(format!(
             "{note}. Its old data is in {}, and can be deleted",
             path.display()

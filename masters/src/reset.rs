@@ -26,10 +26,14 @@ use record::{Former, Record, next_revision};
 /// The store's directory in `DATA_DIR/server`.
 pub const STORE: &str = "store";
 
-/// Makes the master's own data a cluster of one. Returns where the copy of the old store is.
-pub fn reset(server: &Path) -> Result<PathBuf> {
+/// Makes the master's own data a cluster of one. Returns where the copy of the old store is. Data that the master itself would not
+/// start with is refused, unless the operator `accepts_loss`.
+pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     staging::finish(server)?;
     let store = server.join(STORE);
+    if !accepts_loss {
+        StoppedMember::verify(&store).context("nothing was reset")?;
+    }
     let current = StoppedMember::open(&store)?;
     fencing::refuse_reset(server, current.cluster_id())?;
     refuse_clone(&current.own())?;
@@ -84,7 +88,7 @@ fn refuse_clone(own: &Member) -> Result<()> {
 }
 
 /// Makes `store` a cluster of one from a snapshot, or from the directory of a member that does not run.
-fn unpack(source: &Path, store: &Path) -> Result<()> {
+fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
     if !source.is_dir() {
         return raft_store::restore(source, &only_member(store))
             .map_err(|error| anyhow!(health::describe(&error)));
@@ -103,8 +107,12 @@ fn unpack(source: &Path, store: &Path) -> Result<()> {
         "{name} is in use: stop the witness first"
     );
     staging::copy(found, store).with_context(|| format!("cannot copy {name}"))?;
+    let is_new_cluster = match accepts_loss {
+        true => raft_store::force_new_cluster_accepting_loss(store),
+        false => raft_store::force_new_cluster(store),
+    };
     ensure!(
-        raft_store::force_new_cluster(store)?,
+        is_new_cluster.with_context(|| format!("cannot use a copy of {name}"))?,
         "{name} is the datastore of a single master: put it at DATA_DIR/server/store, and run `xebec cluster reset`"
     );
     // The witness's past repairs are not this master's.
@@ -137,8 +145,13 @@ pub struct Restore {
 
 impl Restore {
     /// Checks and unpacks the snapshot. `token` is needed where the machine's own server token is not the snapshot's.
-    pub fn prepare(server: &Path, snapshot: &Path, token: Option<&Token>) -> Result<Self> {
-        Self::stage(server, token, |store| unpack(snapshot, store))
+    pub fn prepare(
+        server: &Path,
+        snapshot: &Path,
+        token: Option<&Token>,
+        accepts_loss: bool,
+    ) -> Result<Self> {
+        Self::stage(server, token, |store| unpack(snapshot, store, accepts_loss))
     }
 
     /// As [`Self::prepare`], from a continuous backup.

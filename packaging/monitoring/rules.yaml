@@ -61,6 +61,13 @@ spec:
       annotations:
         summary: Members differ in their data, and no majority shows which is right.
         description: "Member {{ $labels.member }} is among them. Run `xebec status`."
+    - alert: XebecMemberDivergedData
+      expr: max by (cluster, member) (xebec_store_member_diverged_data) > 0
+      for: 1m
+      labels: {severity: critical}
+      annotations:
+        summary: The old data of a master or witness may hold acknowledged writes that the cluster lacks.
+        description: "`xebec status` shows where member {{ $labels.member }} keeps it, and how to list those writes."
     - alert: XebecMemberRepaired
       expr: time() - max by (cluster, member) (xebec_store_member_last_repair_timestamp_seconds > 0) < 86400
       for: 1m

@@ -1,4 +1,4 @@
-//! The flags of `xebec cluster`: settings, restore, reset and rejoin.
+//! The flags of `xebec cluster`: settings, restore, reset, diff and rejoin.
 
 use std::path::PathBuf;
 
@@ -39,13 +39,31 @@ pub enum RecoveryCommand {
         /// environment variable to the flag.
         #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true)]
         token: Option<String>,
+        /// Restore from a witness's directory although it is damaged or outdated, and may lack acknowledged writes.
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten, next_help_heading = "S3")]
         s3: Box<S3Args>,
     },
     /// Make this master the only member, keeping its data: after quorum is lost, or if all masters have new addresses.
     ///
     /// Nodes reconnect automatically. The other masters stop; run `xebec cluster rejoin` on each to bring it back.
-    Reset,
+    Reset {
+        /// Reset although this master's data is damaged or outdated, and may lack acknowledged writes.
+        #[arg(long)]
+        accept_data_loss: bool,
+    },
+    /// List the objects in a master's old data that differ from the cluster's, the newest first. It changes neither.
+    ///
+    /// Events and Leases are left out.
+    Diff {
+        /// Directory that `xebec status` names, such as DATA_DIR/server/store/lost+found/repair-1.
+        #[arg(value_name = "OLD_DATA")]
+        old_data: PathBuf,
+        /// Write the old versions to this file, as a List for kubectl. It holds Secrets in plain text.
+        #[arg(long, value_name = "FILE")]
+        export: Option<PathBuf>,
+    },
     /// Rejoin the cluster with a master that was removed, or excluded by a restore or reset.
     Rejoin {
         /// URL of a master of the cluster [default: the one that notified this master of the restore or reset].

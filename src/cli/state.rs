@@ -77,6 +77,9 @@ pub struct StateArgs {
         default_missing_value = "true"
     )]
     pub force_new_cluster: bool,
+    /// Let --force-new-cluster use data that is damaged or outdated, and may lack acknowledged writes.
+    #[arg(long)]
+    pub accept_data_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -149,6 +152,7 @@ mod tests {
                 initial_corrupt_check: false,
                 feature_gates: Vec::new(),
                 force_new_cluster: false,
+                accept_data_loss: false,
             };
             assert_eq!(args.auto_compaction().map_err(drop), expect, "{retention}");
         };

@@ -1,5 +1,6 @@
 //! `xebec cluster`: restore, reset and rejoin, each as one command on a master.
 
+mod diff;
 mod settings;
 
 use std::path::{Path, PathBuf};
@@ -31,13 +32,18 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
             file,
             moment,
             token,
+            accept_data_loss,
             s3,
         } => {
             let master = find()?;
-            let prepared = prepare(&master, file, moment, parse(token)?, &s3).await;
+            let prepared =
+                prepare(&master, file, moment, parse(token)?, &s3, accept_data_loss).await;
             restore(&master, prepared.context("nothing was restored")?).await?;
         }
-        RecoveryCommand::Reset => reset(&find()?).await?,
+        RecoveryCommand::Reset { accept_data_loss } => reset(&find()?, accept_data_loss).await?,
+        RecoveryCommand::Diff { old_data, export } => {
+            return diff::run(&find()?, old_data, export).await;
+        }
         RecoveryCommand::Rejoin { join, token } => rejoin(&find()?, join, parse(token)?).await?,
     }
     match find()?.is_service() {
@@ -57,6 +63,7 @@ async fn prepare(
     moment: MomentArgs,
     token: Option<Token>,
     s3: &S3Args,
+    accepts_loss: bool,
 ) -> Result<Restore> {
     let server = master.server();
     let downloaded = server.join("downloaded.snapshot");
@@ -83,7 +90,9 @@ async fn prepare(
         bucket.download(&saved.name, &downloaded).await?;
         file.clone_from(&downloaded);
     }
-    let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref())).await?;
+    let prepared =
+        spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref(), accepts_loss))
+            .await?;
     if s3.is_given() {
         atomic_file::remove(&downloaded)?;
     }
@@ -101,10 +110,10 @@ async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
     master.while_stopped(commit).await
 }
 
-async fn reset(master: &LocalMaster) -> Result<()> {
+async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
     let server = existing(master)?;
     let reset = move || {
-        let aside = masters::reset_store(&server)?;
+        let aside = masters::reset_store(&server, accepts_loss)?;
         println!("This master is the cluster's only one.");
         print_next_steps(Some(&aside));
         Ok(())

@@ -6,6 +6,7 @@ mod of_master;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::TryStreamExt;
@@ -18,10 +19,11 @@ use super::etcd_client;
 use super::local_master::LocalMaster;
 use crate::backups;
 use crate::cli::snapshot::{
-    FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
+    ClientTlsArgs, FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
 use crate::service::Service;
 pub(super) use moment::restore_moment;
+pub(super) use of_master::save_local;
 
 /// Where `xebec store` listens by default.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -52,12 +54,7 @@ async fn save(given: SaveArgs) -> Result<()> {
         .as_deref()
         .context("specify the FILE to save to")?;
     let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    let mut client = MaintenanceClient::new(etcd_client::connect(url, &args.tls).await?);
-    let response = client.snapshot(pb::SnapshotRequest {}).await;
-    let stream = response
-        .context("the snapshot request failed")?
-        .into_inner();
-    let status = backups::save(file, stream.map_ok(|part| part.blob).err_into()).await?;
+    let status = download(url, &args.tls, file).await?;
     eprintln!(
         "Snapshot saved at {}: revision {}, {}",
         file.display(),
@@ -79,6 +76,15 @@ async fn save(given: SaveArgs) -> Result<()> {
         eprintln!("Uploaded to {bucket}");
     }
     Ok(())
+}
+
+async fn download(url: &str, tls: &ClientTlsArgs, file: &Path) -> Result<SnapshotStatus> {
+    let mut client = MaintenanceClient::new(etcd_client::connect(url, tls).await?);
+    let response = client.snapshot(pb::SnapshotRequest {}).await;
+    let stream = response
+        .context("the snapshot request failed")?
+        .into_inner();
+    backups::save(file, stream.map_ok(|part| part.blob).err_into()).await
 }
 
 fn show(args: &FileStatusArgs, status: SnapshotStatus) -> String {

@@ -95,7 +95,13 @@ pub async fn run(args: StoreArgs) -> Result<()> {
 async fn prepare_data_dir(args: &StoreArgs, config: &raft_store::Config) -> Result<()> {
     if args.state.force_new_cluster {
         let path = config.data_dir.clone();
-        tokio::task::spawn_blocking(move || raft_store::force_new_cluster(&path)).await??;
+        let force = match args.state.accept_data_loss {
+            true => raft_store::force_new_cluster_accepting_loss,
+            false => raft_store::force_new_cluster,
+        };
+        tokio::task::spawn_blocking(move || force(&path)).await??;
+    } else if args.state.accept_data_loss {
+        tracing::warn!("--accept-data-loss has no effect without --force-new-cluster");
     }
     anyhow::ensure!(
         !config.data_dir.join("member/snap/db").exists(),

@@ -22,13 +22,14 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
 
 #[test]
 fn every_fault_shows_and_lowers_the_failure_tolerance() {
-    let cases: [(usize, Fault, usize, &str); 11] = [
+    let cases: [(usize, Fault, usize, &str); 12] = [
         (1, |_| {}, 0, ""),
         (2, |_| {}, 0, "redundancy"),
         (4, |_| {}, 1, ""),
         (3, |m| m.responds = false, 0, "peer"),
         (5, |m| m.responds = false, 1, "peer"),
         (3, |m| m.disk_hung = Some(MAX_LAG), 0, "disk-hung"),
+        (3, |m| m.missing_bytes = 1, 0, "space"),
         (3, |m| m.lag = MAX_LAG, 0, "lag"),
         (3, |m| m.hash_mismatch = true, 0, "hash"),
         (3, |m| m.repairs.push(Repair::default()), 0, "repair"),
@@ -61,6 +62,20 @@ fn an_old_repair_is_shown_while_its_data_is_kept() {
     });
     assert_eq!(found.failure_tolerance(), 1);
     assert!(matches!(&found.notes[..], [note] if note.contains("is in /old")));
+}
+
+#[test]
+fn diverged_data_is_a_problem_until_it_is_deleted() {
+    let found = assess(3, |member| {
+        let mut repair = Repair::default();
+        (repair.finished_unix_seconds, repair.diverged) = (Some(1), true);
+        member.repairs = vec![repair; 2];
+        member.repairs[1].old_data = Some("/old".into());
+    });
+    assert_eq!((found.failure_tolerance(), found.notes.len()), (1, 0));
+    assert!(
+        matches!(&found.problems[..], [(_, problem)] if problem.fix.contains("xebec cluster diff /old"))
+    );
 }
 
 #[test]

@@ -33,18 +33,30 @@ pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
     if may_be_store && !endpoint.ends_with(DEFAULT_ENDPOINT) && store_listens().await {
         return Ok(args);
     }
-    let tls = master.server().join("tls/etcd");
     Ok(SaveArgs {
         file: Some(args.file.map_or_else(|| new_file(&master), Ok)?),
         data_dir: None,
         endpoints: Some(endpoint),
         s3: args.s3,
-        tls: ClientTlsArgs {
-            cacert: Some(tls.join("server-ca.crt")),
-            cert: Some(tls.join("client.crt")),
-            key: Some(tls.join("client.key")),
-        },
+        tls: tls(&master),
     })
+}
+
+/// Saves a snapshot of the master in `data_dir`.
+pub async fn save_local(data_dir: &Path, file: &Path) -> Result<()> {
+    let (master, endpoint) = find(Some(data_dir)).await?;
+    super::download(&endpoint, &tls(&master), file)
+        .await
+        .map(drop)
+}
+
+fn tls(master: &LocalMaster) -> ClientTlsArgs {
+    let tls = master.server().join("tls/etcd");
+    ClientTlsArgs {
+        cacert: Some(tls.join("server-ca.crt")),
+        cert: Some(tls.join("client.crt")),
+        key: Some(tls.join("client.key")),
+    }
 }
 
 async fn store_listens() -> bool {

@@ -2,6 +2,7 @@
 
 mod agents;
 mod full_disks;
+mod lost_writes;
 mod masters;
 mod network;
 mod ordinary_pods;

@@ -17,6 +17,8 @@ XebecMemberDistant:
 - ['xebec_store_member_round_trip_seconds', '0.9x90', '0.3x90']
 XebecMemberHashMismatch:
 - ['xebec_store_member_hash_mismatch', '1x90', '0x90']
+XebecMemberDivergedData:
+- ['xebec_store_member_diverged_data', '1x90', '0x90']
 XebecMemberRepaired:
 - ['xebec_store_member_last_repair_timestamp_seconds', '1x90', '0x90']
 XebecNoLeader:

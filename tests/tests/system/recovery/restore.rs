@@ -11,7 +11,7 @@ use tests::{
 };
 
 /// What a busy machine may take for one step.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const DATABASE: &str = "
 apiVersion: apps/v1
@@ -30,7 +30,7 @@ spec:
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}
 ";
 
-fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
+pub(super) fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
     let own = [
         "--disable-agent".to_owned(),
         format!("--advertise-address={}", host.address),
@@ -46,13 +46,13 @@ fn serves(master: &Machine) -> Result<()> {
     })
 }
 
-fn start(master: &mut Machine) -> Result<()> {
+pub(super) fn start(master: &mut Machine) -> Result<()> {
     master.spawn()?;
     serves(master)
 }
 
 /// `xebec ARGUMENTS --data-dir …` on a machine.
-fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
+pub(super) fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
     let mut command = machine.host.command(binary()?);
     command
         .args(arguments)
@@ -62,7 +62,7 @@ fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
 }
 
 /// Writes something; the revision of that.
-fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
+pub(super) fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
     let create = format!("create configmap {name} -o jsonpath={{.metadata.resourceVersion}}");
     Ok(kubectl.run(&create)?.parse()?)
 }

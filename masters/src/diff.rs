@@ -1,0 +1,143 @@
+//! The objects that differ between the old data of a repair and the cluster (ADR 0095).
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use api_server::{ENCRYPTION_KEY_FILE, Entry, Revision};
+use raft_store::StoppedMember;
+
+use crate::contents::objects;
+use crate::{reset, staging};
+
+/// These change all the time, and nobody restores them.
+const LEFT_OUT: [&[u8]; 3] = [
+    b"/registry/events/",
+    b"/registry/leases/",
+    b"/registry/masterleases/",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    OnlyInOldData,
+    Changed,
+    /// The old data may have deleted it.
+    OnlyInCluster,
+}
+
+pub struct Difference {
+    pub kind: Kind,
+    /// As the old data has it, or else the cluster.
+    pub entry: Entry,
+}
+
+pub struct Diff {
+    /// The newest first.
+    pub differences: Vec<Difference>,
+    /// Why the old data could not be read completely.
+    pub damage: Option<String>,
+}
+
+impl Diff {
+    /// Compares `old_data` with a `snapshot` of the cluster of the master in `server`. Only `scratch` is written, which the caller
+    /// removes.
+    pub fn of(server: &Path, old_data: &Path, snapshot: &Path, scratch: &Path) -> Result<Self> {
+        let name = old_data.display();
+        ensure!(
+            old_data.join("store.json").is_file(),
+            "{name} holds no datastore: give a directory such as DATA_DIR/server/store/lost+found/repair-1"
+        );
+        let (old, current) = (scratch.join("old"), scratch.join("current"));
+        staging::copy(old_data, &old).with_context(|| format!("cannot copy {name}"))?;
+        let member = StoppedMember::open(&old).with_context(|| format!("cannot read {name}"))?;
+        raft_store::restore(snapshot, &reset::only_member(&current))?;
+        let root_key = server.join(ENCRYPTION_KEY_FILE);
+        let read = |member: &StoppedMember| objects(member, Some(&root_key));
+        let current = read(&StoppedMember::open(&current)?)?;
+        Ok(Self {
+            differences: compare(read(&member)?, member.revision().unsigned_abs(), current),
+            damage: member.defect().map(str::to_owned),
+        })
+    }
+}
+
+/// An object that the cluster created beyond `old_revision` cannot have been in the old data, and is no difference.
+fn compare(old: Vec<Entry>, old_revision: Revision, current: Vec<Entry>) -> Vec<Difference> {
+    let mut current =
+        BTreeMap::from_iter(current.into_iter().map(|entry| (entry.key.clone(), entry)));
+    let mut found = Vec::new();
+    for entry in old {
+        let kind = match current.remove(&entry.key) {
+            None => Kind::OnlyInOldData,
+            Some(same) if same.value == entry.value => continue,
+            Some(_) => Kind::Changed,
+        };
+        found.push(Difference { kind, entry });
+    }
+    let rest = current
+        .into_values()
+        .filter(|entry| entry.create_revision <= old_revision);
+    found.extend(rest.map(|entry| Difference {
+        kind: Kind::OnlyInCluster,
+        entry,
+    }));
+    found.retain(|found| {
+        !LEFT_OUT
+            .iter()
+            .any(|prefix| found.entry.key.starts_with(prefix))
+    });
+    found.sort_by_key(|found| {
+        (
+            found.kind == Kind::OnlyInCluster,
+            Reverse(found.entry.mod_revision),
+        )
+    });
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(all: &[(&str, &'static str, Revision)]) -> Vec<Entry> {
+        let entry = |(name, value, revision): &(&str, &'static str, Revision)| Entry {
+            key: format!("/registry/{name}").into(),
+            value: (*value).into(),
+            create_revision: *revision,
+            mod_revision: *revision,
+            lease: 0,
+        };
+        all.iter().map(entry).collect()
+    }
+
+    #[test]
+    fn lost_creations_updates_and_deletions_are_listed() {
+        let old = [
+            ("same", "a", 2),
+            ("updated", "b", 8),
+            ("created", "a", 9),
+            ("leases/x", "a", 10),
+        ];
+        let current = [
+            ("same", "a", 2),
+            ("updated", "a", 3),
+            ("deleted", "a", 4),
+            ("later", "a", 11),
+        ];
+        let found = compare(entries(&old), 10, entries(&current));
+        let found = Vec::from_iter(
+            found
+                .iter()
+                .map(|found| (found.kind, found.entry.mod_revision)),
+        );
+        assert_eq!(
+            found,
+            [
+                (Kind::OnlyInOldData, 9),
+                (Kind::Changed, 8),
+                (Kind::OnlyInCluster, 4)
+            ]
+        );
+    }
+}
