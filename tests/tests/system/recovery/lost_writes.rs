@@ -3,13 +3,12 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use tests::{Network, contains, eventually, run, token, xebec};
+use tests::{Machine, Network, contains, eventually, run, token, xebec};
 
 use super::restore::{WAIT_TIMEOUT, master, on, start, write};
 
-#[test]
-fn writes_that_only_one_master_holds_raise_an_alarm_and_can_be_applied_again() -> Result<()> {
-    let network = Network::new()?;
+/// Three masters, of which only the first still has the ConfigMap and the Secret `lost`. It starts after the others have a leader.
+fn lose_writes(network: &Network) -> Result<[Machine; 3]> {
     let mut holder = master(network.host(11)?, "master-1", &[])?;
     let secret = token(&holder.kubeconfig(), &["create", "--role=server"])?;
     let join = [
@@ -43,7 +42,14 @@ fn writes_that_only_one_master_holds_raise_an_alarm_and_can_be_applied_again() -
     behind.spawn()?;
     start(&mut reverted)?;
     start(&mut holder)?;
+    Ok([holder, reverted, behind])
+}
 
+#[test]
+fn writes_that_only_one_master_holds_raise_an_alarm_and_can_be_applied_again() -> Result<()> {
+    let network = Network::new()?;
+    let [mut holder, mut reverted, mut behind] = lose_writes(&network)?;
+    let (kubectl, home) = (holder.kubectl()?, tempfile::tempdir()?);
     let old_data = holder.data_dir().join("server/store/lost+found/repair-1");
     let old = old_data.display().to_string();
     eventually("the status names the old data", WAIT_TIMEOUT, || {
@@ -80,6 +86,7 @@ fn writes_that_only_one_master_holds_raise_an_alarm_and_can_be_applied_again() -
     for master in [&mut holder, &mut reverted, &mut behind] {
         master.kill()?;
     }
+    let store = reverted.data_dir().join("server/store");
     run(
         Command::new("find")
             .arg(&store)
