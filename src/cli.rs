@@ -302,6 +302,19 @@ pub struct ServerArgs {
         help_heading = "Cluster"
     )]
     pub controllers: ControllerList,
+    /// Give each node a range of pod addresses. `false` leaves that to another program, as `--controllers '*,-node-ipam-controller'` does.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = ArgAction::Set,
+        value_parser = boolean,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "true",
+        default_missing_value = "true",
+        help_heading = "Cluster"
+    )]
+    pub allocate_node_cidrs: bool,
     /// Number of terminated pods that are kept; older ones are deleted. 0 keeps all.
     #[arg(
         long,

@@ -1,5 +1,6 @@
 //! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. What is no word of k3s passes unchanged.
 
+mod feature_gates;
 #[cfg(test)]
 mod page;
 mod table;
@@ -205,6 +206,15 @@ impl<'c> Translation<'c> {
                 Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
                 Err(error) => self.errors.push(format!("{origin}: {error}")),
             },
+            Some(Effect::FeatureGates) => {
+                let refusals = feature_gates::refusals(value.unwrap_or_default());
+                if refusals.is_empty() {
+                    let notice = format!("{origin} has no effect: these are the defaults");
+                    self.line.notices.push(notice);
+                }
+                let errors = refusals.iter().map(|why| format!("{origin}: {why}"));
+                self.errors.extend(errors);
+            }
             Some(Effect::Needless(why)) => self
                 .line
                 .notices

@@ -185,6 +185,13 @@ impl fmt::Display for ControllerList {
 }
 
 impl ControllerList {
+    /// The list without the controller that gives nodes their pod addresses, even if the list names it.
+    #[must_use]
+    pub fn without_node_ipam(mut self) -> Self {
+        self.0.insert(0, Choice::Without("node-ipam-controller"));
+        self
+    }
+
     /// Whether the controller of that full name runs. Its first mention counts, and `*` only where there is none.
     pub fn runs(&self, name: &str) -> bool {
         let mention = self.0.iter().find_map(|choice| match choice {
@@ -219,6 +226,9 @@ mod tests {
         check("-job", [false, false, false]);
         check("job,-job,*", [true, true, true]);
         check("*,-selinux-warning-controller", [true, true, true]);
+        let list = ControllerList::from_str("nodeipam,*").unwrap();
+        let list = list.without_node_ipam();
+        assert!(!list.runs("node-ipam-controller") && list.runs("job-controller"));
     }
 
     #[test]

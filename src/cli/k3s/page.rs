@@ -19,6 +19,10 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
             Effect::Renamed(flag) | Effect::Sets(flag) => format!("`--{flag}`"),
             Effect::Component(_) => "translated as below".to_owned(),
             Effect::TokenFile => "the flag without `-file`, with the file's content".to_owned(),
+            Effect::FeatureGates => {
+                "A gate with its default value is accepted. Any other is **refused** by name."
+                    .to_owned()
+            }
             Effect::Needless(why) => format!("No effect: {why}."),
             Effect::Refused(instead) => format!("**Refused**: {instead}."),
         };

@@ -1,6 +1,6 @@
 //! What each word of k3s means here. The tables of docs/k3s.md are generated from it.
 
-use Effect::{Component, Needless, Refused, Renamed, Same, Sets, TokenFile};
+use Effect::{Component, FeatureGates, Needless, Refused, Renamed, Same, Sets, TokenFile};
 
 #[derive(Clone, Copy)]
 pub enum Effect {
@@ -14,6 +14,8 @@ pub enum Effect {
     Component(&'static [Row]),
     /// Its value is a file that holds the value of the flag without `-file`.
     TokenFile,
+    /// Its value is a list of feature gates, which is accepted if each has its default.
+    FeatureGates,
     /// It is accepted, with this reason why it has no effect.
     Needless(&'static str),
     /// It ends the start, with what to do instead.
@@ -131,14 +133,13 @@ const API_SERVER: &[Row] = &[
 
 #[rustfmt::skip]
 const CONTROLLER_MANAGER: &[Row] = &[
-    ("controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
+    ("allocate-node-cidrs controllers node-monitor-grace-period terminated-pod-gc-threshold horizontal-pod-autoscaler-* node-cidr-mask-size-*", Same),
     ("node-startup-grace-period node-eviction-rate secondary-node-eviction-rate unhealthy-zone-threshold large-cluster-size-threshold", Same),
     ("node-cidr-mask-size", Renamed("node-cidr-mask-size-ipv4")),
     ("secure-port", Renamed("controller-manager-port")),
     ("bind-address", Needless(MASTERS_METRICS)),
-    ("use-service-account-credentials=true allocate-node-cidrs=true", Needless("this is always on")),
+    ("use-service-account-credentials=true", Needless("this is always on")),
     ("cloud-provider=external", Needless("the controllers have no cloud provider of their own")),
-    ("allocate-node-cidrs", Refused("use --controllers '*,-node-ipam-controller'")),
     ("node-monitor-period concurrent-*", Needless("the controllers' periods and workers are fixed")),
     ("pod-eviction-timeout", Refused("use --default-unreachable-toleration-seconds and --default-not-ready-toleration-seconds")),
 ];
@@ -177,7 +178,7 @@ pub const ANY_COMPONENT: &[Row] = &[
     ("leader-elect*", Needless("scheduler and controllers run on the datastore's leader")),
     ("kube-api-qps kube-api-burst", Needless("clients in the process have no rate limit of their own")),
     ("tls-cipher-suites tls-min-version=VersionTLS12", Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
-    ("feature-gates", Refused("the gates are fixed at the defaults of Kubernetes 1.36; remove it")),
+    ("feature-gates", FeatureGates),
     ("*", Refused(NO_SUCH_SETTING)),
 ];
 

@@ -31,6 +31,7 @@ fn lines_are_translated() {
         ("server --flannel-backend host-gw --selinux --debug", "--network-backend=routes --selinux --log-level=debug", 0),
         ("server --kube-apiserver-arg --oidc-required-claim=a=b --kube-apiserver-arg=profiling=false", "--oidc-required-claim=a=b", 1),
         ("server --kube-scheduler-arg config=f --kube-controller-arg bind-address=0.0.0.0", "--scheduler-config=f", 1),
+        ("server --kube-scheduler-arg feature-gates=ImageVolume=true --kube-controller-arg allocate-node-cidrs=false", "--allocate-node-cidrs=false", 1),
         ("agent --kubelet-arg --v=2 --node-name --self-fence", "--kubelet-arg=--v=2 --node-name --self-fence", 0),
     ];
     for (given, expect, notices) in cases {
@@ -118,7 +119,7 @@ fn the_table_names_only_flags_that_exist_and_denies_none_that_do() {
                 rows.extend(*more);
                 continue;
             }
-            Effect::TokenFile => continue,
+            Effect::TokenFile | Effect::FeatureGates => continue,
         };
         named
             .into_iter()

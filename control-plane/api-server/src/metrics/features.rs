@@ -11,8 +11,8 @@ const GATES: [(&str, bool, &str); 4] = [
         true,
         "CRDValidationRatcheting ConsistentListFromCache CustomResourceFieldSelectors DRAAdminAccess DRAPrioritizedList \
          DynamicResourceAllocation ImageVolume InPlacePodVerticalScaling JobBackoffLimitPerIndex JobManagedBy JobPodReplacementPolicy \
-         JobSuccessPolicy KubeletFineGrainedAuthz KubeletPSI MutatingAdmissionPolicy NFTablesProxyMode PodSchedulingReadiness \
-         PreferSameTrafficDistribution SidecarContainers UserNamespacesSupport VolumeAttributesClass",
+         JobSuccessPolicy KubeletFineGrainedAuthz KubeletPSI MutatingAdmissionPolicy NFTablesProxyMode NodeSwap \
+         PodSchedulingReadiness PreferSameTrafficDistribution SidecarContainers UserNamespacesSupport VolumeAttributesClass",
     ),
     (
         "BETA",
@@ -25,7 +25,7 @@ const GATES: [(&str, bool, &str); 4] = [
     (
         "",
         false,
-        "APIServerTracing ExternalServiceAccountTokenSigner KubeletTracing NodeLogQuery NodeSwap TopologyManagerPolicyOptions",
+        "APIServerTracing ExternalServiceAccountTokenSigner KubeletTracing NodeLogQuery TopologyManagerPolicyOptions",
     ),
     (
         "BETA",

@@ -1,0 +1,79 @@
+//! `feature-gates` of Kubernetes' components. Xebec behaves as the defaults say, so a list is accepted if it only repeats them.
+//!
+//! Upstream: `Set` in `component-base/featuregate/feature_gate.go`.
+
+use crate::cli::boolean;
+
+/// Lines of `NAME=BOOL`. These are facts of Kubernetes (Apache-2.0), written by `scripts/generate-feature-gates.py`.
+const DEFAULTS: &str = include_str!("feature-gates.txt");
+
+/// Why an item of the list is refused.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum Refusal<'a> {
+    #[error("expected NAME=true or NAME=false for {0}")]
+    Malformed(&'a str),
+    #[error("{0} is not a feature gate of this version of Kubernetes; remove it")]
+    Unknown(&'a str),
+    #[error("{0} cannot be switched on; remove it")]
+    FixedOff(&'a str),
+    #[error("{0} cannot be switched off; remove it")]
+    FixedOn(&'a str),
+}
+
+/// The refusals for a list such as `ImageVolume=true,HPAScaleToZero=false`.
+pub fn refusals(list: &str) -> Vec<Refusal<'_>> {
+    let items = list.split(',').map(str::trim);
+    items
+        .filter(|item| !item.is_empty())
+        .filter_map(refusal)
+        .collect()
+}
+
+fn refusal(item: &str) -> Option<Refusal<'_>> {
+    let (name, value) = item.split_once('=').unwrap_or((item, ""));
+    // A gate may name its component, and Kubernetes itself is `kube`.
+    let name = name.trim().trim_start_matches("kube:");
+    let Ok(wanted) = boolean(value.trim()) else {
+        return Some(Refusal::Malformed(name));
+    };
+    let default = match name {
+        "AllAlpha" => Some(false),
+        // Some beta gates are on and some are off, so either value would change one.
+        "AllBeta" => Some(!wanted),
+        _ => default_of(name),
+    };
+    match (default, wanted) {
+        (None, _) => Some(Refusal::Unknown(name)),
+        (Some(false), true) => Some(Refusal::FixedOff(name)),
+        (Some(true), false) => Some(Refusal::FixedOn(name)),
+        (Some(_), _) => None,
+    }
+}
+
+fn default_of(name: &str) -> Option<bool> {
+    let mut gates = DEFAULTS.lines().filter_map(|line| line.split_once('='));
+    gates.find_map(|(gate, default)| (gate == name).then_some(default == "true"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Refusal::{FixedOff, FixedOn, Malformed, Unknown};
+    use super::*;
+
+    #[test]
+    fn defaults_are_accepted_and_every_other_item_is_refused_by_name() {
+        let defaults = "ImageVolume=true, kube:WatchList = True,HPAScaleToZero=false,AllAlpha=0,";
+        assert_eq!(refusals(defaults), []);
+        assert_eq!(
+            refusals("HPAScaleToZero=true,ImageVolume=true,WatchList=false,Nope=true,EnvFiles,AllBeta=false,AllBeta=true"),
+            [
+                FixedOff("HPAScaleToZero"),
+                FixedOn("WatchList"),
+                Unknown("Nope"),
+                Malformed("EnvFiles"),
+                FixedOn("AllBeta"),
+                FixedOff("AllBeta"),
+            ]
+        );
+    }
+}
