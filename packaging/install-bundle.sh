@@ -19,9 +19,11 @@ from_bundle() {
 }
 
 set -- xebec xebec-example wireguard-tools
-if ! command -v kubectl >/dev/null && grep -q '^Package: xebec-kubectl' "$work/packages/Packages"; then
-    set -- "$@" xebec-kubectl
-fi
+for client in kubectl helm crictl; do
+    if ! command -v "$client" >/dev/null && grep -q "^Package: xebec-$client" "$work/packages/Packages"; then
+        set -- "$@" "xebec-$client"
+    fi
+done
 had_containerd=$(command -v containerd || true)
 echo "Installing $*"
 from_bundle update

@@ -5,7 +5,7 @@
 #   PGO=yes         profile-guided: trains a build under load first, and leaves the profile beside the packages
 #   PGO=FILE        profile-guided by such a profile
 #   BINARY=FILE     packs that binary, and compiles nothing
-#   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]
+#   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]; so do HELM and CRICTL
 #   FORMATS=…       some of "deb rpm bundle node image"; the bundle needs the deb, and the image needs the node archive
 #   CONDA=no        takes nothing from conda-forge for the node archive
 #   LEVEL=1         compresses sooner

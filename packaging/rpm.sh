@@ -6,6 +6,7 @@ Release: 1
 Summary: $summary
 License: Apache-2.0
 Requires: (containerd >= 1.6 or containerd.io), runc, containernetworking-plugins, nftables, e2fsprogs, util-linux, ca-certificates
+Requires: (container-selinux if selinux-policy)
 Recommends: wireguard-tools
 
 %description

@@ -80,8 +80,8 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
         Command::Upgrade(args) => runtime()?.block_on(upgrade::run(args)),
         Command::Halt(args) => runtime()?.block_on(halt::run(args)),
-        Command::Ctr(args) => ctr::run("ctr", "containerd", args),
-        Command::Crictl(args) => ctr::run("crictl", "cri-tools", args),
+        Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),
+        Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),
         Command::ClusterDns {
             cluster_domain,
             log_level,

@@ -98,7 +98,14 @@ pub fn check_kernel() -> Vec<PreflightFailure> {
     let unified = std::fs::read_to_string(cgroups.join("cgroup.controllers")).unwrap_or_default();
     for name in ["cpu", "memory", "pids"] {
         if !unified.split_whitespace().any(|has| has == name) && !cgroups.join(name).is_dir() {
-            let fix = format!("add cgroup_enable={name} to the kernel's command line, and reboot");
+            let more = if name == "memory" {
+                " cgroup_memory=1"
+            } else {
+                ""
+            };
+            let fix = format!(
+                "add `cgroup_enable={name}{more}` to the kernel's command line (/boot/firmware/cmdline.txt on Raspberry Pi OS), and reboot"
+            );
             found.push(PreflightFailure::fatal(
                 format!("the cgroup controller {name} is disabled"),
                 fix,

@@ -9,14 +9,14 @@ use crate::cli::install::ClientArgs;
 use crate::machine;
 use crate::service::Service;
 
-/// Becomes `client`, which `package` installs; returns only if it cannot.
-pub fn run(client: &str, package: &str, args: ClientArgs) -> Result<()> {
+/// Becomes `client`, which comes from `source`; returns only if it cannot.
+pub fn run(client: &str, source: &str, args: ClientArgs) -> Result<()> {
     ensure!(
         machine::is_root(),
         "containerd's socket needs root: use sudo"
     );
     let program = node::find_program(client)
-        .with_context(|| format!("{client} is not installed: install the package {package}"))?;
+        .with_context(|| format!("{client} is not installed: install {source}"))?;
     let data_dir = Service::find_data_dir(args.data_dir.as_deref())?;
     let environment = node::client_environment(&data_dir.join("agent")).with_context(|| {
         format!(

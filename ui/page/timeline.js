@@ -81,7 +81,13 @@ function entry(change, scope, startsOpen) {
       h("p.why", `${action} `, age(change.time, " ago"), ` by ${circumstances.filter(Boolean).join(" · ")}`),
     ),
     button("Details", { "aria-expanded": isOpen }, () => opened.set(id, !isOpen)),
-    isOpen && h("div.change", diff(change, scope), h("code", `xebec undo --change ${id}`, namespace && ` -n ${namespace}`)),
+    isOpen &&
+      h(
+        "div.change",
+        diff(change, scope),
+        h("code", `xebec undo --change ${id}`, namespace && ` -n ${namespace}`),
+        change.action === "create" && h("p.why", "Undoing a creation deletes the object."),
+      ),
   );
 }
 

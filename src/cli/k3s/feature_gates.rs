@@ -65,7 +65,9 @@ mod tests {
         let defaults = "ImageVolume=true, kube:WatchList = True,HPAScaleToZero=false,AllAlpha=0,";
         assert_eq!(refusals(defaults), []);
         assert_eq!(
-            refusals("HPAScaleToZero=true,ImageVolume=true,WatchList=false,Nope=true,EnvFiles,AllBeta=false,AllBeta=true"),
+            refusals(
+                "HPAScaleToZero=true,ImageVolume=true,WatchList=false,Nope=true,EnvFiles,AllBeta=false,AllBeta=true"
+            ),
             [
                 FixedOff("HPAScaleToZero"),
                 FixedOn("WatchList"),

@@ -119,7 +119,7 @@ pub fn ingress(row: Row, ingress: &Value) -> Row {
     let row = match external.is_empty() {
         true => row
             .status(Level::Warning, "Pending")
-            .why("no ingress controller has given it an address"),
+            .why("no ingress controller has given it an address; the server flag --ingress-controller traefik installs one"),
         false => row.status(Level::Ok, "Active"),
     };
     let rules = spec.list(&["rules"]).iter();

@@ -113,7 +113,7 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
 
     node.run("xebec uninstall --purge")?;
     rpm::is_installed_upgraded_and_erased(&packages, node)?;
-    node.run("dpkg --purge xebec-example xebec-kubectl")?;
+    node.run("dpkg --purge xebec-example xebec-kubectl xebec-helm xebec-crictl")?;
     contains(
         &reader.follow(second, README, "Remove")?,
         "has left its cluster",

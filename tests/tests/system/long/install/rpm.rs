@@ -13,7 +13,7 @@ const INSTALL: &str = "rpm --install xebec-*.rpm";
 const DECLARE_DEPENDENCIES: &str = r"
 {
     printf '%s\n' 'Name: machine' 'Version: 1' 'Release: 1' 'Summary: -' 'License: -' 'BuildArch: noarch' 'Provides: containerd = 1.6'
-    rpm --query --requires --package xebec-*.rpm | grep -Ev 'containerd|^rpmlib' | sed 's/^/Provides: /'
+    rpm --query --requires --package xebec-*.rpm | grep -Ev 'containerd|selinux|^rpmlib' | sed 's/^/Provides: /'
     printf '%s\n' %description %files
 } >machine.spec
 rpmbuild -bb machine.spec
