@@ -224,7 +224,7 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
     let folder = Folder::new(&[
         (
             "config.yaml",
-            "embedded-registry: true\nkube-apiserver-arg: [feature-gates=A=true]\nkube-proxy-arg: [proxy-mode=ipvs]",
+            "disable-etcd: true\nkube-apiserver-arg: [feature-gates=A=true]\nkube-proxy-arg: [proxy-mode=ipvs]",
         ),
         ("data/server/cred/passwd", ""),
     ])?;
@@ -234,7 +234,7 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
         ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE`"]),
         ("k3s server --cluster-init --disable-apiserver --disable-scheduler", &["--disable-apiserver: ", "--disable-scheduler: "]),
         ("k3s check server --docker", &["--container-runtime-endpoint"]),
-        ("k3s server --config config.yaml", &["embedded-registry in config.yaml: ", "feature-gates in config.yaml: ", "no IPVS mode"]),
+        ("k3s server --config config.yaml", &["disable-etcd in config.yaml: ", "feature-gates in config.yaml: A is not", "no IPVS mode"]),
         ("k3s server --https-listen-port 70000", &["--https-port was set by --https-listen-port"]),
         ("k3s etcd-snapshot save", &["use `xebec snapshot`"]),
         ("k3s server --disable-agent --bind-address 127.0.0.1", &["data is the data directory of k3s"]),

@@ -264,6 +264,7 @@ const MARKS: &[(&str, End)] = &[
         By("control-plane/controllers/src/service_cidr.rs"),
     ),
     ("meta.helm.sh/release-name", User),
+    ("meta.helm.sh/release-namespace", User),
     (
         "node-role.kubernetes.io/control-plane",
         By("control-plane/src/own_node.rs"),

@@ -161,6 +161,8 @@ fn every_command_of_the_operators_pages_does_what_they_say() -> Result<()> {
     look_and_rotate(&mut operator, &mut first)?;
     let mut alone = Machine::new(network.host(14)?, "master-4")?;
     alone.start("exec xebec server --disable-agent")?;
+    operator.follow(&mut alone, &block(PAGES[1], "Time zone of CronJobs", 0)?)?;
+    contains(&alone.run("xebec cluster settings")?, "Europe/Berlin")?;
     fewer_controllers(&mut operator, &mut alone)?;
     nothing_left_out(&PAGES, &operator.run)
 }
