@@ -7,7 +7,7 @@
 //! Such faults can lose writes, so no clients run and no history is checked.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 
 use raft_store::{KeyRange, RangeRequest};
 use rand::Rng;
@@ -118,7 +118,10 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     let faults = draw(world, scenario);
     println!("seed {}: {faults:?}", world.seed);
     let backups = write(world, faults);
-    let tables = Vec::from_iter((0..3).map(|at| strike(world, at, faults[at], &backups[at])));
+    let states = [0, 1, 2].map(|at| {
+        strike(world, at, faults[at], &backups[at]);
+        (faults[at] == LostCurrent).then(|| contents(&world.state(at)))
+    });
     let mut order = [0, 1, 2];
     order.shuffle(&mut world.random);
     for at in order.into_iter().filter(|at| faults[*at] != Off) {
@@ -153,19 +156,10 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
         lost_writes || !has_alarm(world) || !second,
         "an alarm without a loss"
     );
-    for (at, tables) in tables.iter().enumerate() {
-        for (file, bytes) in tables {
-            let aside = world
-                .data(at)
-                .join("lost+found/repair-1/state")
-                .join(file.file_name().expect("it has one"));
-            let found = fs::read(aside).or_else(|_| fs::read(file));
-            assert!(
-                found.is_ok_and(|found| found == *bytes),
-                "{} was erased",
-                file.display()
-            );
-        }
+    for at in (0..3).filter(|at| faults[*at] == LostCurrent) {
+        let aside = world.data(at).join("lost+found/repair-1/state");
+        let state = if aside.exists() { aside } else { world.state(at) };
+        assert!(Some(contents(&state)) == states[at], "a start has written to a state that it could not read");
     }
     Outcome {
         progress: [first, second],
@@ -197,8 +191,12 @@ fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     backups
 }
 
-/// Returns the tables that the fault has left, and that no start may erase.
-fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) -> Vec<(PathBuf, Vec<u8>)> {
+fn contents(directory: &Path) -> Vec<Vec<u8>> {
+    let read = |file| fs::read(file).expect("it is there");
+    files_in(directory).into_iter().map(read).collect()
+}
+
+fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) {
     if !matches!(fault, Spared | Behind | BadBlock) {
         world.switch_off(at);
     }
@@ -212,15 +210,8 @@ fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) -> Vec<(P
             .expect("they are there"),
         LostLog => world.delete_segments(at),
         BadBlock => world.break_blobs(at),
-        LostCurrent => {
-            fs::remove_file(state.join("CURRENT")).expect("it is there");
-            let mut tables = files_in(&state);
-            tables.retain(|file| file.extension().is_some_and(|extension| extension == "sst"));
-            let read = |file: PathBuf| (file.clone(), fs::read(file).expect("it is there"));
-            return tables.into_iter().map(read).collect();
-        }
+        LostCurrent => fs::remove_file(state.join("CURRENT")).expect("it is there"),
     }
-    Vec::new()
 }
 
 /// Whether a write succeeds each second for longer than the interval of the hash check, which meets every bad block.
