@@ -138,7 +138,7 @@ struct Announcer {
     node: u64,
     /// Also those that this node may not hold now: it may be the next to have a local endpoint.
     addresses: BTreeSet<IpAddr>,
-    /// The other node that last advertised each of them, and when.
+    /// The node that last held each of them, and when that was last known.
     holders: BTreeMap<IpAddr, (Mac, Instant)>,
     candidates: Candidates,
     segments: BTreeMap<u32, Segment>,
@@ -343,6 +343,9 @@ impl Announcer {
         for segment in self.segments.values_mut() {
             let outgoing = segment.election.step(Instant::now());
             segment.record_held()?;
+            let own = (segment.link.mac, Instant::now());
+            self.holders
+                .extend(segment.election.held().map(|address| (address, own)));
             let announcements = outgoing.announce.iter();
             let announcements = announcements.map(|a| packets::announcement(*a, segment.link.mac));
             let probes = outgoing
@@ -351,7 +354,7 @@ impl Announcer {
                 .map(|a| packets::probe(*a, segment.link.mac));
             // What drops the holder's broadcasts drops ours too.
             let direct = outgoing.probe.iter().filter_map(|address| {
-                let (to, _) = *self.holders.get(address)?;
+                let (to, _) = *self.holders.get(address).filter(|(to, _)| *to != own.0)?;
                 Some(Packet {
                     to,
                     ..packets::probe(*address, segment.link.mac)
