@@ -1,5 +1,6 @@
-//! The manual's commands with the real ufw, and the check that notices a firewall between pods and the API. Needs root.
+//! The manual's commands with the real ufw and firewalld, and the check that notices a firewall between pods and the API. Needs root.
 
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
@@ -77,4 +78,51 @@ fn pods_reach_the_api_behind_the_manuals_ufw_rules_and_a_check_notices_when_they
         ensure!(!healthz()?.contains("pods cannot connect"));
         Ok(())
     })
+}
+
+/// Starts the firewalld below `$1` with a bus and a configuration of its own, and defines `firewall-cmd` for it.
+const FIREWALLD: &str = r#"root=$1
+    for folder in run var/log etc/firewalld/zones; do mount -t tmpfs -o X-mount.mkdir tmpfs "$root/$folder"; done
+    mount -t proc proc "$root/proc"; mount --bind /dev "$root/dev"
+    export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus
+    chroot "$root" dbus-daemon --session --address=$DBUS_SYSTEM_BUS_ADDRESS --fork
+    chroot "$root" firewalld --nofork --nopid >&2 &
+    firewall-cmd() { chroot "$root" firewall-cmd "$@"; }
+    for _ in $(seq 60); do ! firewall-cmd --state >&2 || break; done"#;
+
+#[test]
+fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_open_the_ports() -> Result<()> {
+    let root = cache().context("no cache directory")?.join("firewalld");
+    ensure!(
+        root.exists(),
+        "firewalld is missing: run scripts/setup-tests.sh"
+    );
+    let network = Network::new()?;
+    let mut master = Machine::prepare(binary()?, network.host(10)?, "server", "master", &[])?;
+    // Its rules stay when the namespace of its processes has ended.
+    let firewalld = |master: &Machine, script: &str| {
+        let mut command = master.host.command("unshare");
+        command.args(["--mount", "--pid", "--kill-child", "bash", "-ec"]);
+        run(
+            command
+                .args([&format!("{FIREWALLD}\n{script}"), "bash"])
+                .arg(&root),
+            "",
+        )?
+        .ok()
+    };
+    let api = SocketAddr::from((master.host.address, 6443));
+    let connect = || TcpStream::connect_timeout(&api, Duration::from_secs(2));
+    master.spawn()?;
+    eventually("the API listens", TIMEOUT, || Ok(connect()?))?;
+    firewalld(&master, "firewall-cmd --state")?;
+    ensure!(connect().is_err(), "firewalld leaves the port open");
+
+    let range = format!("{}/24", network.address(0));
+    let manual = block("docs/requirements.md", "Open the firewall", 1)?;
+    let commands = manual.join(" && ").replace(EXAMPLE_RANGE, &range);
+    contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
+    firewalld(&master, &commands)?;
+    connect()?;
+    contains(&preflight(&master)?, "ok       firewall")
 }
