@@ -176,7 +176,7 @@ impl<'a> Saved<'a> {
         saved
     }
 
-    fn rules<'s>(&'s self, table: &'s str, chain: &'s str) -> &'s [&'s str] {
+    pub(crate) fn rules<'s>(&'s self, table: &'s str, chain: &'s str) -> &'s [&'s str] {
         let chains: &BTreeMap<(&str, &str), Vec<&str>> = &self.0;
         chains.get(&(table, chain)).map_or(&[], Vec::as_slice)
     }

@@ -133,8 +133,14 @@ pub(crate) fn full_keeping_dynamic_sets(
 ) -> [String; 2] {
     let mut out = format!("add table {table}\nflush table {table}\n");
     for (name, set) in present.sets.iter().filter(|(_, set)| set.kind != "counter") {
-        if !new.sets.get(name).is_some_and(Set::is_dynamic) {
-            line(&mut out, format_args!("flush {} {table} {name}", set.kind));
+        let wanted = new.sets.get(name);
+        if wanted.is_some_and(Set::is_dynamic) {
+            continue;
+        }
+        line(&mut out, format_args!("flush {} {table} {name}", set.kind));
+        // nft 1.0.6 misreads the `typeof` of a map that the kernel has, and then rejects new rules that use it.
+        if wanted.is_some() {
+            line(&mut out, format_args!("delete {} {table} {name}", set.kind));
         }
     }
     out.extend(difference(table, &Ruleset::default(), new));

@@ -72,7 +72,7 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
                 .first()
                 .is_none_or(|rule| saved.has(["filter", chain, rule]))
     };
-    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| is_reached(*jump, &saved)) {
+    if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| is_in_place(*jump, &saved)) {
         return Ok(());
     }
     match apply(subnet, &saved).await {
@@ -85,9 +85,16 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-fn is_reached(jump: [&str; 3], saved: &Saved<'_>) -> bool {
-    let end = saved.catch_all(jump[1]).unwrap_or(usize::MAX);
-    saved.position(jump).is_some_and(|position| position < end)
+/// The jump for input opens the node's ports, so it also moves behind rules that were appended later, as by `ufw enable`.
+fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
+    let [table, chain, _] = jump;
+    let end = saved
+        .catch_all(chain)
+        .unwrap_or(saved.rules(table, chain).len());
+    saved.position(jump).is_some_and(|position| match chain {
+        "INPUT" => position + 1 == end,
+        _ => position < end,
+    })
 }
 
 async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
@@ -96,10 +103,12 @@ async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     }
     iptables::restore(subnet.family, &(text + "COMMIT\n")).await?;
-    for jump in JUMPS.into_iter().filter(|jump| !is_reached(*jump, saved)) {
-        let position = saved
+    for jump in JUMPS.into_iter().filter(|jump| !is_in_place(*jump, saved)) {
+        let is_before = |end: usize| saved.position(jump).is_some_and(|own| own < end);
+        let others = saved
             .catch_all(jump[1])
-            .map_or(RulePosition::Last, RulePosition::Behind);
+            .map(|end| end - usize::from(is_before(end)));
+        let position = others.map_or(RulePosition::Last, RulePosition::Behind);
         iptables::remove(subnet.family, jump).await?;
         iptables::ensure(subnet.family, jump, position).await?;
     }
