@@ -10,6 +10,7 @@ mod device_allocation;
 mod input_files;
 mod kube_client;
 mod logins;
+mod master_names;
 mod metadata_owners;
 mod priority_and_fairness;
 mod protobuf_client;

@@ -1,0 +1,26 @@
+//! Masters publish the names of their API certificates, which no node may get.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tests::{Cluster, contains, eventually};
+
+const MAP: &str = "configmap xebec-master-names -n kube-system";
+
+#[test]
+fn a_master_lists_its_names_and_forgets_those_of_a_former_master() -> Result<()> {
+    let cluster = Cluster::control_plane_and(&["--tls-san=api.example.org"])?;
+    let kubectl = cluster.kubectl()?;
+    let is_current = || {
+        let data = kubectl.run(&format!("get {MAP} -o jsonpath={{.data}}"))?;
+        ensure!(!data.contains("former"), "{data}");
+        contains(&data, "api.example.org")
+    };
+    let wait = || eventually("the names are current", Duration::from_secs(20), is_current);
+    wait()?;
+    let former = r#"{"data":{"former":"192.0.2.9"}}"#;
+    kubectl.run(&format!("patch {MAP} --type=merge -p {former}"))?;
+    wait()?;
+    kubectl.run(&format!("delete {MAP}"))?;
+    wait()
+}
