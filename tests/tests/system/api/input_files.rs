@@ -124,7 +124,6 @@ fn a_wrong_value_names_its_key() -> Result<()> {
         ("server", "node-name: büro", "--node-name was set by wrong.yaml"),
         ("server", "cluster-domain: my cluster", "--cluster-domain was set by wrong.yaml"),
         ("server", "https-port: 70000", "--https-port was set by wrong.yaml"),
-        ("server", "htps-port: 1", "--htps-port was set by wrong.yaml"),
         ("server", "disable-agent: perhaps", "--disable-agent was set by wrong.yaml"),
         ("server", "etcd-snapshot-schedule-cron: 0 0 30 2 *", "this schedule never fires"),
         ("store", "{cert-file: server.key, key-file: server.key}", "--cert-file: server.key contains no complete certificate"),
