@@ -17,13 +17,16 @@ use tokio::time::{Instant, sleep, timeout};
 use xebec_proto::etcdserverpb as pb;
 
 use crate::bench::store::Client;
-use crate::cluster::{Cluster, Level, Setting, tail};
+use crate::cluster::{Cluster, Level, Member, Setting, tail};
 use crate::random::Random;
 use crate::run::{beside, in_one_thread};
 use files::Fault;
 
 /// How long a start may take, with a repair.
 const START_LIMIT: Duration = Duration::from_secs(30);
+const RESTARTS: usize = 2;
+/// Enough for a start to open its files.
+const OPEN_TIME: Duration = Duration::from_secs(1);
 /// Values of this size are stored in blob files.
 const LARGE_BYTES: u64 = 256 << 10;
 const LARGE_KEYS: u64 = 8;
@@ -218,6 +221,12 @@ impl Sweep {
             return Ok("it serves everything");
         }
         self.cluster.members[0].kill().await?;
+        // A service manager tries again. One failed start can prepare the loss that the next one completes.
+        for _ in 0..RESTARTS {
+            self.cluster.start_member(0)?;
+            let _ = timeout(OPEN_TIME, sleep_while_running(&mut self.cluster.members[0])).await;
+            self.cluster.members[0].kill().await?;
+        }
         files::copy_file(&self.saved(0).join(file), &target)?;
         self.cluster.start_member(0)?;
         let log = self.cluster.members[0].log();
@@ -258,6 +267,12 @@ impl Sweep {
             sleep(Duration::from_millis(100)).await;
         }
         Ok(false)
+    }
+}
+
+async fn sleep_while_running(member: &mut Member) {
+    while member.runs().unwrap_or(false) {
+        sleep(Duration::from_millis(20)).await;
     }
 }
 
