@@ -158,8 +158,15 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     );
     for at in (0..3).filter(|at| faults[*at] == LostCurrent) {
         let aside = world.data(at).join("lost+found/repair-1/state");
-        let state = if aside.exists() { aside } else { world.state(at) };
-        assert!(Some(contents(&state)) == states[at], "a start has written to a state that it could not read");
+        let state = if aside.exists() {
+            aside
+        } else {
+            world.state(at)
+        };
+        assert!(
+            Some(contents(&state)) == states[at],
+            "a start has written to a state that it could not read"
+        );
     }
     Outcome {
         progress: [first, second],
