@@ -51,8 +51,9 @@ impl Enrolled {
             Purpose::Serving => SERVING_ERRORS.with([]),
         };
         let mut retry = FIRST_RETRY;
+        let mut has_renewed = false;
         loop {
-            let due = self.due(purpose, SystemTime::now());
+            let due = self.due(purpose, SystemTime::now(), has_renewed);
             if !due.is_zero() {
                 check.pass();
                 retry = FIRST_RETRY;
@@ -66,6 +67,7 @@ impl Enrolled {
             let mut longest = LAST_RETRY;
             match self.renew(client, purpose).await {
                 Ok(()) => {
+                    has_renewed = true;
                     check.pass();
                     tracing::info!(?purpose, "renewed the node's certificate");
                 }
@@ -94,7 +96,9 @@ impl Enrolled {
     }
 
     /// How long until the certificate is to be replaced; at once if it cannot be read, or is not of the cluster's CA.
-    fn due(&self, purpose: Purpose, now: SystemTime) -> Duration {
+    ///
+    /// The signer leaves out names that others have too. So once this process has renewed, a missing name is no reason to ask again.
+    fn due(&self, purpose: Purpose, now: SystemTime, has_renewed: bool) -> Duration {
         let certificate = match purpose {
             Purpose::Client => self.files.client_certificate(),
             Purpose::Serving => self.files.serving_certificate(),
@@ -102,7 +106,8 @@ impl Enrolled {
         let Ok(Some(certificate)) = certificate else {
             return Duration::ZERO;
         };
-        if !self.files.is_usable(&certificate, now) || !certificate.is_for(&self.config, purpose) {
+        let has_its_names = has_renewed || certificate.is_for(&self.config, purpose);
+        if !self.files.is_usable(&certificate, now) || !has_its_names {
             return Duration::ZERO;
         }
         let lifetime = certificate

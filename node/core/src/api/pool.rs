@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
 use hyper::body::Bytes;
@@ -66,6 +66,11 @@ impl Pool {
             let mut sender = Connection::clone(&connection).await?;
             match sender.try_send_request(request).await {
                 Ok(response) => {
+                    if response.status() == StatusCode::UNAUTHORIZED {
+                        // It shows the certificate of the time when it was opened. A new one shows the current certificate.
+                        let mut connections = self.connections.lock();
+                        connections.retain(|other| !Arc::ptr_eq(other, &connection));
+                    }
                     let hold = move |frame| {
                         let _ = &connection;
                         frame
@@ -143,7 +148,7 @@ mod tests {
     use super::*;
 
     /// A pool whose server allows 100 streams and never ends a response, and the number of attempts to connect. The first `refused`
-    /// of them fail.
+    /// of them fail. The path `/401` gets that status.
     fn pool(refused: usize) -> (Pool, Arc<AtomicUsize>) {
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = attempts.clone();
@@ -154,9 +159,13 @@ mod tests {
                     return Err(io::Error::other("refused"));
                 }
                 let (client, server) = tokio::io::duplex(1 << 16);
-                let watch = hyper::service::service_fn(|_| async {
+                let watch = hyper::service::service_fn(|request: Request<_>| async move {
                     let events = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
-                    Ok::<_, Infallible>(Response::new(StreamBody::new(events)))
+                    let mut response = Response::new(StreamBody::new(events));
+                    if request.uri().path() == "/401" {
+                        *response.status_mut() = StatusCode::UNAUTHORIZED;
+                    }
+                    Ok::<_, Infallible>(response)
                 });
                 let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 builder.max_concurrent_streams(100);
@@ -182,6 +191,16 @@ mod tests {
         drop(open);
         watches(&pool, 1).await.unwrap();
         assert_eq!(pool.connections.lock().len(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_whose_certificate_is_rejected_gets_no_further_request() {
+        let (pool, attempts) = pool(0);
+        let _open = watches(&pool, 1).await.unwrap();
+        let request = Request::get("https://master/401").body(Body::empty());
+        pool.send(request.unwrap()).await.unwrap();
+        watches(&pool, 2).await.unwrap();
+        assert_eq!(attempts.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test(start_paused = true)]
