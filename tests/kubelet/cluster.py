@@ -99,6 +99,9 @@ class Cluster:
         self.commands["node"] = [xebec, "agent", f"--data-dir={self.root}/node", f"--node-name={NODE}", *flags]
         self.start("node")
         self.require("the agent is ready", lambda: self.is_ready(is_xebec=True))
+        # The node has the master's address, and gets a serving certificate for it only with this label.
+        labels = {"node-restriction.kubernetes.io/xebec-master": "true"}
+        self.call("PATCH", f"/api/v1/nodes/{NODE}", {"metadata": {"labels": labels}})
 
     def hand_over(self, kubelet: str) -> None:
         self.stop("node")
