@@ -207,12 +207,12 @@ impl<'c> Translation<'c> {
                 Err(error) => self.errors.push(format!("{origin}: {error}")),
             },
             Some(Effect::FeatureGates) => {
-                let refusals = feature_gates::refusals(value.unwrap_or_default());
-                if refusals.is_empty() {
+                let rejections = feature_gates::rejections(value.unwrap_or_default());
+                if rejections.is_empty() {
                     let notice = format!("{origin} has no effect: these are the defaults");
                     self.line.notices.push(notice);
                 }
-                let errors = refusals.iter().map(|why| format!("{origin}: {why}"));
+                let errors = rejections.iter().map(|why| format!("{origin}: {why}"));
                 self.errors.extend(errors);
             }
             Some(Effect::Needless(why)) => self

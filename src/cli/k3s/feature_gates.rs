@@ -9,7 +9,7 @@ const DEFAULTS: &str = include_str!("feature-gates.txt");
 
 /// Why an item of the list is refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum Refusal<'a> {
+pub enum Rejection<'a> {
     #[error("expected NAME=true or NAME=false for {0}")]
     Malformed(&'a str),
     #[error("{0} is not a feature gate of this version of Kubernetes; remove it")]
@@ -20,21 +20,21 @@ pub enum Refusal<'a> {
     FixedOn(&'a str),
 }
 
-/// The refusals for a list such as `ImageVolume=true,HPAScaleToZero=false`.
-pub fn refusals(list: &str) -> Vec<Refusal<'_>> {
+/// The rejections for a list such as `ImageVolume=true,HPAScaleToZero=false`.
+pub fn rejections(list: &str) -> Vec<Rejection<'_>> {
     let items = list.split(',').map(str::trim);
     items
         .filter(|item| !item.is_empty())
-        .filter_map(refusal)
+        .filter_map(rejection)
         .collect()
 }
 
-fn refusal(item: &str) -> Option<Refusal<'_>> {
+fn rejection(item: &str) -> Option<Rejection<'_>> {
     let (name, value) = item.split_once('=').unwrap_or((item, ""));
     // A gate may name its component, and Kubernetes itself is `kube`.
     let name = name.trim().trim_start_matches("kube:");
     let Ok(wanted) = boolean(value.trim()) else {
-        return Some(Refusal::Malformed(name));
+        return Some(Rejection::Malformed(name));
     };
     let default = match name {
         "AllAlpha" => Some(false),
@@ -43,9 +43,9 @@ fn refusal(item: &str) -> Option<Refusal<'_>> {
         _ => default_of(name),
     };
     match (default, wanted) {
-        (None, _) => Some(Refusal::Unknown(name)),
-        (Some(false), true) => Some(Refusal::FixedOff(name)),
-        (Some(true), false) => Some(Refusal::FixedOn(name)),
+        (None, _) => Some(Rejection::Unknown(name)),
+        (Some(false), true) => Some(Rejection::FixedOff(name)),
+        (Some(true), false) => Some(Rejection::FixedOn(name)),
         (Some(_), _) => None,
     }
 }
@@ -57,15 +57,15 @@ fn default_of(name: &str) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::Refusal::{FixedOff, FixedOn, Malformed, Unknown};
+    use super::Rejection::{FixedOff, FixedOn, Malformed, Unknown};
     use super::*;
 
     #[test]
     fn defaults_are_accepted_and_every_other_item_is_refused_by_name() {
         let defaults = "ImageVolume=true, kube:WatchList = True,HPAScaleToZero=false,AllAlpha=0,";
-        assert_eq!(refusals(defaults), []);
+        assert_eq!(rejections(defaults), []);
         assert_eq!(
-            refusals(
+            rejections(
                 "HPAScaleToZero=true,ImageVolume=true,WatchList=false,Nope=true,EnvFiles,AllBeta=false,AllBeta=true"
             ),
             [
