@@ -26,6 +26,7 @@ pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const ENDPOINTS: (&str, &str) = ("", "endpoints");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
 pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
+pub(crate) const VOLUMES: (&str, &str) = ("", "persistentvolumes");
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
 /// What an entry counts beside its object. It bounds the number of entries that a trim leaves, and with it the cost of a scan.

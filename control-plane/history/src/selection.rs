@@ -88,8 +88,11 @@ impl<'a> Selection<'a> {
     /// Whether the entry has the query's ID, user and time.
     pub fn passes_filters(&self, entry: &Entry) -> bool {
         let (query, change) = (&self.query, &entry.change);
-        let is_author =
-            |user: &String| *user == change.user || change.impersonator.as_ref() == Some(user);
+        // The leader runs Helm with the administrator's certificate, as a chart's ServiceAccount.
+        let account = change.user.strip_prefix("system:serviceaccount:");
+        let is_of_helm = account.is_some_and(|account| account.contains(":helm-"));
+        let impersonator = change.impersonator.as_ref().filter(|_| !is_of_helm);
+        let is_author = |user: &String| *user == change.user || impersonator == Some(user);
         (query.changes.is_empty() || query.changes.contains(&change.id))
             && query.user.as_ref().is_none_or(is_author)
             && query.since.is_none_or(|since| since <= change.time)

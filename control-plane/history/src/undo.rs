@@ -46,6 +46,8 @@ struct Undo<'a> {
     stages: Vec<Vec<Target>>,
     /// The stage and the position of each target, by its object's UID.
     positions: HashMap<String, (usize, usize)>,
+    /// The UIDs of the objects whose deletion would delete claims.
+    claim_owners: HashSet<String>,
 }
 
 pub(crate) async fn run(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result<Plan, Status> {
@@ -117,6 +119,10 @@ impl<'a> Undo<'a> {
                 visible.push(target);
             }
         }
+        let claim_owners = match visible.iter().any(|target| target.goal == Goal::Delete) {
+            true => reactions::claim_owners(caller.host),
+            false => HashSet::new(),
+        };
         let stages = targets::stages(visible);
         let positions = stages.iter().enumerate().flat_map(|(stage, targets)| {
             let uids = targets.iter().map(|target| target.entry.change.uid.clone());
@@ -127,6 +133,7 @@ impl<'a> Undo<'a> {
             caller,
             request,
             positions: positions.collect(),
+            claim_owners,
             stages,
         })
     }

@@ -1,5 +1,6 @@
 //! Changes that Xebec's own controllers made because of a change, and that no owner reference ties to it.
 
+use std::collections::HashSet;
 use std::ops::Range;
 
 use api_machinery::{ObjectExt, Status};
@@ -146,4 +147,20 @@ impl<'a> ScaleDown<'a> {
         };
         claims.iter().map(|claim| target(claim)).collect()
     }
+}
+
+/// The UIDs of the objects that own a claim, directly or through a StatefulSet. An owner may have adopted a claim that is older.
+pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
+    let owners_of = |object: &Value| {
+        let references = object.owner_references().iter();
+        Vec::from_iter(references.map(|owner| owner.text(&["uid"]).to_owned()))
+    };
+    let claims = host.reader().list(CLAIMS.0, CLAIMS.1, None);
+    let mut owners: HashSet<_> = claims.iter().flat_map(|claim| owners_of(claim)).collect();
+    for set in host.reader().list(STATEFUL_SETS.0, STATEFUL_SETS.1, None) {
+        if owners.contains(set.uid()) {
+            owners.extend(owners_of(&set));
+        }
+    }
+    owners
 }

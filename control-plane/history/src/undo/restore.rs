@@ -10,7 +10,7 @@ use super::kinds::{self, ACCOUNTS, PODS, SERVICES};
 use super::targets::{Goal, Target};
 use crate::api::{Action, Effect};
 use crate::caller::namespace_uid;
-use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES, SECRETS};
+use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES, SECRETS, VOLUMES};
 use crate::record::TOKEN_ACCOUNT;
 use crate::states::content;
 
@@ -35,11 +35,17 @@ impl Undo<'_> {
     ) -> Result<Decision, Status> {
         let entry = &target.entry;
         let current = current.filter(|current| !self.deletes(current));
-        let is_back = current.as_ref().is_some_and(|current| {
-            current.uid() == entry.change.uid && !current.is_being_deleted()
-        });
-        if is_back && entry.owners.is_empty() {
-            return Ok(Decision::unchanged());
+        let restored = current
+            .as_ref()
+            .filter(|current| current.uid() == entry.change.uid && !current.is_being_deleted());
+        let is_back = restored.is_some();
+        if let Some(restored) = restored.filter(|_| entry.owners.is_empty()) {
+            // An undo of the deletion alone has left the updates before it.
+            let reverted = self.revert_updates(target, restored).await?;
+            return Ok(match reverted.effect.writes() {
+                true => reverted,
+                false => Decision::unchanged(),
+            });
         }
         if !is_back && let Some(later) = target.later {
             return Ok(match later {
@@ -160,9 +166,7 @@ impl Undo<'_> {
             ACCOUNTS if !change.cascade => {
                 decision.noted("its unexpired tokens become valid again")
             }
-            ("", "persistentvolumes")
-                if decision.body["spec"]["persistentVolumeReclaimPolicy"] == "Delete" =>
-            {
+            VOLUMES if decision.body["spec"]["persistentVolumeReclaimPolicy"] == "Delete" => {
                 decision.noted("its driver may have deleted the data")
             }
             CLAIMS => {

@@ -12,7 +12,7 @@ use super::reactions::owners_without_pods;
 use super::restore::{OWNERS, put};
 use super::targets::Target;
 use crate::api::Effect;
-use crate::journal::{self, CLAIMS};
+use crate::journal::{self, CLAIMS, VOLUMES};
 use crate::states::{States, content};
 
 const MANAGERS: &[&str] = &["metadata", "managedFields"];
@@ -54,11 +54,15 @@ impl Undo<'_> {
                 Some("it may contain newer objects; --overwrite deletes them too".to_owned())
             }
             // Nobody has named this creation.
-            None if entry.change.group_resource() == CLAIMS
+            None if matches!(entry.change.group_resource(), CLAIMS | VOLUMES)
                 && !query.changes.contains(&entry.change.id) =>
             {
                 Some("its volume may hold data; --overwrite deletes it anyway".to_owned())
             }
+            None if self.claim_owners.contains(&entry.change.uid) => Some(
+                "it owns claims, whose volumes may hold data; --overwrite deletes them too"
+                    .to_owned(),
+            ),
             None => None,
         };
         if let Some(note) = conflict.filter(|_| !query.overwrite) {

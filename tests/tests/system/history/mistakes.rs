@@ -262,3 +262,52 @@ fn a_claim_that_was_terminating_before_the_journal_began_comes_back() -> Result<
     );
     Ok(())
 }
+
+#[test]
+fn a_period_deletes_no_data_and_reverts_an_object_that_is_back() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let apply = |object: Value| kubectl.run_with("apply -f -", &object.to_string());
+    let size = json!({"storage": "1Gi"});
+    kubectl.run("create namespace shop")?;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": size}});
+    apply(
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "namespace": "shop"}, "spec": claim}),
+    )?;
+
+    let since = Timestamp::now();
+    create(kubectl, "adopter", None)?;
+    let uid = &get(kubectl, "-n shop configmap/adopter")?["metadata"]["uid"];
+    let owners = json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "adopter", "uid": uid}]}});
+    kubectl.run(&format!("{OPERATOR} -n shop patch pvc data -p '{owners}'"))?;
+    fails(
+        kubectl,
+        &format!("undo --since={since} -n shop configmaps --yes"),
+        "it owns claims",
+    )?;
+
+    let volume =
+        json!({"accessModes": ["ReadWriteMany"], "capacity": size, "hostPath": {"path": "/data"}});
+    apply(
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "data"}, "spec": volume}),
+    )?;
+    fails(
+        kubectl,
+        &format!("undo --since={since} pv --yes"),
+        "may hold data",
+    )?;
+
+    create(kubectl, "settings", None)?;
+    let since = Timestamp::now();
+    let helm = "--as=system:serviceaccount:kube-system:helm-shop --as-group=system:masters";
+    kubectl.run(&format!("{helm} -n shop create configmap of-a-chart"))?;
+    kubectl.run(r#"-n shop patch configmap settings -p '{"data":{"own":"bad"}}'"#)?;
+    kubectl.run("-n shop delete configmap settings")?;
+    xebec(kubectl, "undo -n shop configmap/settings --yes")?;
+    xebec(
+        kubectl,
+        &format!("undo --since={since} --user=kubernetes-admin -n shop --yes"),
+    )?;
+    ensure!(get(kubectl, "-n shop configmap/settings")?["data"]["own"] == "0");
+    get(kubectl, "-n shop configmap/of-a-chart").map(drop)
+}
