@@ -16,7 +16,7 @@ const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Args, Debug, Clone)]
 pub struct AccessArgs {
-    /// Add the cluster to a kubeconfig, and keep all else in it [default: ~/.kube/config].
+    /// Add the cluster to a kubeconfig, and keep all else in it; a file must follow as `--merge=FILE` [default: ~/.kube/config].
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true)]
     pub merge: Option<Option<PathBuf>>,
     /// Name of the cluster and its context [default: xebec- and the beginning of the UID of kube-system].

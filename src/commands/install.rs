@@ -305,9 +305,9 @@ async fn greet(args: &ServerArgs) -> Result<()> {
         .await?;
     }
     println!("This master is ready.\n");
-    let is_linked = kubeconfig::link_for_root(&std::path::absolute(cluster.path())?);
+    let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?);
     let copy = args.kubeconfig.file().map(|copy| copy.path);
-    if let Some(file) = copy.or_else(|| (!is_linked).then(|| cluster.path())) {
+    if let Some(file) = copy.or_else(|| (!is_default).then(|| cluster.path())) {
         println!("  export KUBECONFIG={}", file.display());
     }
     println!("  kubectl get nodes");

@@ -1,11 +1,10 @@
 //! `xebec kubeconfig`: prints or merges a kubeconfig under the cluster's own name, with the caller's credentials or a new user's.
 
 mod merge;
+pub mod root;
 mod user;
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -37,20 +36,21 @@ pub async fn run(args: AccessArgs) -> Result<()> {
     } else if let Some(name) = config.tls_server_name {
         cluster["tls-server-name"] = name.into();
     }
+    let context_name = match &args.user {
+        Some(user) => format!("{user}@{name}"),
+        None => name.clone(),
+    };
     // A file that cannot take the result must fail before a certificate is issued.
     let file = args
         .merge
         .clone()
         .map(|file| file.map_or_else(default_file, Ok));
     let target = file
-        .map(|file| merge::Target::open(&file?, &name, &cluster))
+        .map(|file| merge::Target::open(&file?, &name, &cluster, &context_name))
         .transpose()?;
-    let (context_name, credentials) = match &args.user {
-        Some(user) => (
-            format!("{user}@{name}"),
-            user::create(&client, user, &args).await?,
-        ),
-        None => (name.clone(), serde_json::to_value(config.auth_info)?),
+    let credentials = match &args.user {
+        Some(user) => user::create(&client, user, &args).await?,
+        None => serde_json::to_value(config.auth_info)?,
     };
     let mut context = json!({"cluster": name, "user": context_name});
     if let Some(namespace) = &args.namespace {
@@ -107,30 +107,4 @@ fn pem(certificate: &[u8]) -> String {
 
 fn yaml(kubeconfig: &Value) -> Result<String> {
     Ok(serde_saphyr::to_string(kubeconfig)?)
-}
-
-/// Lets root's kubectl find a master that was just installed. Returns false if root has a kubeconfig already, which stays.
-pub fn link_for_root(admin: &Path) -> bool {
-    let Some(link) = file_of_root() else {
-        return false;
-    };
-    let _ = DirBuilder::new()
-        .mode(0o700)
-        .create(link.with_file_name(""));
-    let _ = std::os::unix::fs::symlink(admin, &link);
-    std::fs::read_link(link).is_ok_and(|target| target == admin)
-}
-
-/// Removes the link of [`link_for_root`].
-pub fn unlink_for_root(admin: &Path) -> Result<()> {
-    let link =
-        file_of_root().filter(|link| std::fs::read_link(link).is_ok_and(|target| target == admin));
-    Ok(link.map_or(Ok(()), |link| atomic_file::remove(&link))?)
-}
-
-/// None if sudo has kept the `HOME` of a user, who could not read the admin kubeconfig.
-fn file_of_root() -> Option<PathBuf> {
-    let home =
-        std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));
-    Some(home?.join(".kube/config"))
 }

@@ -44,7 +44,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
         [PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))),
     );
     if purge {
-        kubeconfig::unlink_for_root(&ClusterArgs::at(&data_dir).path())?;
+        kubeconfig::root::remove(&ClusterArgs::at(&data_dir).path())?;
         files.extend([
             service.data_dir_record(),
             service.environment_file(),

@@ -16,8 +16,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Fails if the file has another cluster under that name.
-    pub fn open(file: &Path, name: &str, cluster: &Value) -> Result<Self> {
+    /// Fails if the file has another cluster under that name, or uses `context`, which also names the user, for another cluster.
+    pub fn open(file: &Path, name: &str, cluster: &Value, context: &str) -> Result<Self> {
         // A link stays a link.
         let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;
         let shown = file.display();
@@ -39,6 +39,15 @@ impl Target {
             known.is_none_or(|known| known[AUTHORITY] == cluster[AUTHORITY]),
             "{shown} has a cluster {name} with another CA: choose another --name, or run `kubectl config delete-cluster {name}`"
         );
+        let mut contexts = content["contexts"].as_array().into_iter().flatten();
+        let is_taken = contexts.any(|known| {
+            (known["name"] == context || known["context"]["user"] == context)
+                && known["context"]["cluster"] != name
+        });
+        ensure!(
+            !is_taken,
+            "{shown} has a context or user {context} for another cluster: choose another --name"
+        );
         Ok(Self { file, content })
     }
 
@@ -51,7 +60,7 @@ impl Target {
     }
 }
 
-fn parse(text: &str) -> Result<Value> {
+pub(super) fn parse(text: &str) -> Result<Value> {
     // The snippet would show keys and tokens.
     let content: Value =
         serde_saphyr::from_str(text).map_err(|error| anyhow!("{}", error.without_snippet()))?;
@@ -95,7 +104,7 @@ mod tests {
         let add = |name: &str, authority: &str| {
             let cluster = json!({AUTHORITY: authority});
             let new = json!({"clusters": [{"name": name, "cluster": cluster}], "users": [{"name": name}], "current-context": name});
-            Target::open(&file, name, &cluster)?.add(&new)
+            Target::open(&file, name, &cluster, name)?.add(&new)
         };
         add("first", "a").unwrap();
         let text = std::fs::read_to_string(&file).unwrap();
@@ -122,5 +131,14 @@ mod tests {
             json!({"colors": true, "token": "0123"})
         );
         assert_eq!(merged["current-context"], "first");
+
+        for context in [
+            "{name: third, context: {cluster: x}}",
+            "{name: y, context: {cluster: x, user: third}}",
+        ] {
+            std::fs::write(&file, format!("contexts: [{context}]")).unwrap();
+            let error = add("third", "c").unwrap_err().to_string();
+            assert!(error.contains("for another cluster"), "{error}");
+        }
     }
 }

@@ -1,0 +1,96 @@
+//! Root's `~/.kube/config` on a master.
+//!
+//! It names the master's certificate files, so it follows their renewals. It is no link to the admin kubeconfig, because tools add
+//! other clusters to this file, and the master would overwrite them.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::merge::parse;
+
+const NAME: &str = "xebec";
+
+/// Lets root's kubectl find a master that was just installed. Returns false if root has another kubeconfig, which stays.
+pub fn create(admin: &Path) -> bool {
+    file_of_root().is_some_and(|file| create_at(&file, admin).unwrap_or(false))
+}
+
+/// Removes the file of [`create`], unless other clusters or users were added to it.
+pub fn remove(admin: &Path) -> Result<()> {
+    let file = file_of_root().filter(|file| is_only_for(file, admin));
+    Ok(file.map_or(Ok(()), |file| atomic_file::remove(&file))?)
+}
+
+fn create_at(file: &Path, admin: &Path) -> Result<bool> {
+    if file.symlink_metadata().is_ok() {
+        return Ok(is_only_for(file, admin));
+    }
+    let server = parse(&text_file::read(admin)?)?["clusters"][0]["cluster"]["server"].clone();
+    let cluster =
+        json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
+    let kubeconfig = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": NAME, "cluster": cluster}],
+        "users": users(admin),
+        "contexts": [{"name": NAME, "context": {"cluster": NAME, "user": NAME}}],
+        "current-context": NAME,
+    });
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(file.with_file_name(""))?;
+    atomic_file::write_private(file, super::yaml(&kubeconfig)?)?;
+    Ok(true)
+}
+
+fn users(admin: &Path) -> Value {
+    let (certificate, key) = (
+        admin.with_file_name("tls/admin.crt"),
+        admin.with_file_name("tls/admin.key"),
+    );
+    json!([{"name": NAME, "user": {"client-certificate": certificate, "client-key": key}}])
+}
+
+fn is_only_for(file: &Path, admin: &Path) -> bool {
+    let content = text_file::read(file)
+        .ok()
+        .and_then(|text| parse(&text).ok());
+    content
+        .is_some_and(|content| content["users"] == users(admin) && content["clusters"][1].is_null())
+}
+
+/// None if sudo has kept the `HOME` of a user, who could not read the master's files.
+fn file_of_root() -> Option<PathBuf> {
+    let home =
+        std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));
+    Some(home?.join(".kube/config"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_another_cluster_is_neither_replaced_nor_ours_to_remove() {
+        let folder = tempfile::tempdir().unwrap();
+        let [admin, file] =
+            ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));
+        std::fs::write(&admin, "clusters: [{cluster: {server: 'https://m:1'}}]").unwrap();
+        assert!(create_at(&file, &admin).unwrap() && is_only_for(&file, &admin));
+
+        let mut content = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
+        assert_eq!(content["clusters"][0]["cluster"]["server"], "https://m:1");
+        content["clusters"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"name": "other"}));
+        std::fs::write(&file, content.to_string()).unwrap();
+        assert!(!create_at(&file, &admin).unwrap() && !is_only_for(&file, &admin));
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());
+    }
+}
