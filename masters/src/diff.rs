@@ -50,7 +50,8 @@ impl Diff {
         );
         let (old, current) = (scratch.join("old"), scratch.join("current"));
         staging::copy(old_data, &old).with_context(|| format!("cannot copy {name}"))?;
-        let member = StoppedMember::open(&old).with_context(|| format!("cannot read {name}"))?;
+        let member = StoppedMember::open_accepting_loss(&old)
+            .with_context(|| format!("cannot read {name}"))?;
         raft_store::restore(snapshot, &reset::only_member(&current))?;
         let root_key = server.join(ENCRYPTION_KEY_FILE);
         let read = |member: &StoppedMember| objects(member, Some(&root_key));

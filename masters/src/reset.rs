@@ -34,12 +34,12 @@ pub fn reset(server: &Path, accepts_loss: bool) -> Result<PathBuf> {
     if !accepts_loss {
         StoppedMember::verify(&store).context("nothing was reset")?;
     }
-    let current = StoppedMember::open(&store)?;
+    let current = StoppedMember::open_accepting_loss(&store)?;
     fencing::refuse_reset(server, current.cluster_id())?;
     refuse_clone(&current.own())?;
     drop(current);
     let aside = staging::copy_aside(server, STORE)?;
-    let current = StoppedMember::open(&store)?;
+    let current = StoppedMember::open_accepting_loss(&store)?;
     let (own, formers) = (current.own(), formers(&current)?);
     rejoin::cancel(server)?;
     found(current, own, &formers, 0, Vec::new())?;
@@ -211,7 +211,7 @@ impl Restore {
         if self.is_same_cluster && !is_new_copy {
             self.bundle.add_root_keys(&self.server)?;
             // Without one that can be read, the start does this with what the snapshot knows.
-            if let Ok(current) = StoppedMember::open(&self.server.join(STORE)) {
+            if let Ok(current) = StoppedMember::open_accepting_loss(&self.server.join(STORE)) {
                 self.succeed(&current)?;
                 self.members.clear();
             }

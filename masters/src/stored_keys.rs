@@ -190,7 +190,10 @@ pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
 
 /// Takes the keys out of the store in `server` and writes them as files, where they are missing.
 pub fn recover(server: &Path, token: &Token) -> Result<()> {
-    let bundle = bundle_of(&StoppedMember::open(&server.join("store"))?, token)?;
+    let bundle = bundle_of(
+        &StoppedMember::open_accepting_loss(&server.join("store"))?,
+        token,
+    )?;
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;

@@ -88,11 +88,22 @@ impl StoppedMember {
         Err(error.into())
     }
 
-    /// Opens what can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
+    /// Fails if the log or the state is damaged.
     pub fn open(path: &Path) -> Result<Self, RestoreError> {
+        Self::read(path, false)
+    }
+
+    /// Opens what can be read. Data that fails [`Self::verify`] may lack acknowledged writes.
+    pub fn open_accepting_loss(path: &Path) -> Result<Self, RestoreError> {
+        Self::read(path, true)
+    }
+
+    fn read(path: &Path, accepts_loss: bool) -> Result<Self, RestoreError> {
         let data_dir = lock(path)?;
         let (found, log) = inspect(&data_dir)?;
-        if let (Verdict::Unusable(damage), None) = (&found.verdict, &found.members) {
+        if let Verdict::Unusable(damage) = &found.verdict
+            && !(accepts_loss && found.members.is_some())
+        {
             return Err(OpenError::from(damage.clone()).into());
         }
         let failed = |source| RestoreError::Io {
@@ -268,7 +279,7 @@ pub fn force_new_cluster(path: &Path) -> Result<bool, RestoreError> {
 
 /// As [`force_new_cluster`], with whatever can be read of damaged or wrong data.
 pub fn force_new_cluster_accepting_loss(path: &Path) -> Result<bool, RestoreError> {
-    let stopped = StoppedMember::open(path)?;
+    let stopped = StoppedMember::open_accepting_loss(path)?;
     let (own, members) = (stopped.own(), stopped.members());
     if members == std::slice::from_ref(&own) && stopped.defect.is_none() {
         return Ok(false);

@@ -149,6 +149,7 @@ async fn a_sole_member_without_its_log_refuses_to_start_and_names_the_way_out() 
         let before = files(dir.path());
         let error = force_new_cluster(dir.path()).unwrap_err().to_string();
         assert!(error.contains("--accept-data-loss"), "{error}");
+        assert!(StoppedMember::open(dir.path()).is_err());
         assert!(files(dir.path()) == before, "a rejected reset has written");
         assert!(force_new_cluster_accepting_loss(dir.path()).unwrap());
         let store = open(&config).await;
@@ -200,7 +201,7 @@ async fn a_repaired_member_votes_again_and_keeps_its_old_data() {
         .next()
         .unwrap();
     assert!(repair.finished_unix_seconds.is_some());
-    let old = StoppedMember::open(repair.old_data.as_ref().unwrap()).unwrap();
+    let old = StoppedMember::open_accepting_loss(repair.old_data.as_ref().unwrap()).unwrap();
     assert_eq!(old.get(b"a").unwrap().unwrap(), "kept");
     let leader = cluster.leader(None).await;
     cluster.abort(leader.max(1)).await;
