@@ -140,10 +140,18 @@ impl KnownNames<'_> {
         of_api.any(|own| covers(own, name)).then_some(Owner::Api)
     }
 
-    /// Whether it is the name or the advertise address of a master.
+    /// Whether it is the name of a master, or an IP address in its certificate, such as that of a proxy in `--tls-san`.
     fn is_of_a_masters_machine(&self, name: &str) -> bool {
         let mut masters = self.masters.iter();
-        masters.any(|(master, all)| master == name || all.split(' ').next() == Some(name))
+        let is_address = name.parse::<IpAddr>().is_ok()
+            && !API_NAMES.contains(&name)
+            && !self.is_of_services(name);
+        masters.any(|(master, all)| {
+            let mut names = all.split(' ');
+            master == name
+                || names.next() == Some(name)
+                || is_address && names.any(|own| own == name)
+        })
     }
 
     fn is_of_services(&self, name: &str) -> bool {
@@ -316,10 +324,10 @@ mod tests {
 
     #[test]
     fn a_node_that_is_labelled_as_a_masters_machine_gets_only_that_machines_names() {
-        let addresses = json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "ExternalDNS", "address": "api.example.org"}]);
+        let addresses = json!([{"type": "InternalIP", "address": "192.0.2.1"}, {"type": "InternalIP", "address": "192.0.2.100"}, {"type": "ExternalDNS", "address": "api.example.org"}]);
         let request = ParsedCsr {
             dns_names: vec!["m1".into(), "api.example.org".into()],
-            addresses: vec![[192, 0, 2, 1].into()],
+            addresses: vec![[192, 0, 2, 1].into(), [192, 0, 2, 100].into()],
             ..ParsedCsr::default()
         };
         for (label, expected) in [
