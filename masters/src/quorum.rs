@@ -61,7 +61,12 @@ fn explanation(
     voters: usize,
 ) -> (&'static str, &'static str) {
     // A master that joins knows no voter yet.
-    if hears_leader || voters == 0 {
+    if voters == 0 && !hears_leader {
+        (
+            "this master is joining, and no leader has reached it yet",
+            "wait, and open its peer port to the other masters; if `xebec member list` there no longer shows it, stop it and run `xebec cluster rejoin --join URL --token TOKEN`",
+        )
+    } else if hears_leader {
         (
             "this master is catching up with the leader",
             "wait; `xebec status` on another master shows how far it is behind",
