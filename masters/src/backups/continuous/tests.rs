@@ -105,14 +105,18 @@ async fn damage_is_reported_with_the_last_moment_that_can_be_restored() {
     );
     let names = segments(&cluster).await;
     let [other, whole] = [0, 1].map(|at| std::fs::read(cluster.file(&names[at].path())).unwrap());
+    let content = |packed: &[u8]| {
+        let segment = Segment::unpack(&names[1], packed).ok()?;
+        Some(prost::Message::encode_to_vec(&segment))
+    };
+    let original = content(&whole).unwrap();
     // The first ten bytes are gzip's header, in which some mean nothing.
     for at in 10..whole.len() {
         let mut flipped = whole.clone();
         flipped[at] ^= 0xff;
-        assert!(
-            Segment::unpack(&names[1], &flipped).is_err()
-                && Segment::unpack(&names[1], &whole[..at]).is_err()
-        );
+        // A flip can turn a reference into one to an equal run of bytes, which changes nothing.
+        assert!(content(&flipped).is_none_or(|found| found == original));
+        assert!(content(&whole[..at]).is_none());
     }
     let file = cluster.file(&names[1].path());
     for (content, expect) in [
