@@ -84,6 +84,27 @@ pub struct Setting {
     pub environment: Vec<(String, String)>,
 }
 
+impl Setting {
+    /// Members of the store on loopback, with no fault built in.
+    pub fn store_on_loopback(program: PathBuf, members: usize, folder: &Path) -> Result<Self> {
+        Ok(Self {
+            witness: false,
+            level: Level::Store,
+            program,
+            upgrade_to: None,
+            members,
+            agents: 0,
+            folder: std::path::absolute(folder)?,
+            loopback: true,
+            round_trip: Duration::ZERO,
+            slow_fsync: None,
+            clock_offset: None,
+            disk_bytes: None,
+            environment: Vec::new(),
+        })
+    }
+}
+
 pub struct Cluster {
     /// They end before their network goes.
     pub members: Vec<Member>,

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use xebec_proto::etcdserverpb as pb;
 
 use crate::bench::store::Client;
-use crate::cluster::{Cluster, Level, Member, Setting, tail};
+use crate::cluster::{Cluster, Member, Setting, tail};
 use crate::random::Random;
 use crate::run::{beside, in_one_thread};
 use files::Fault;
@@ -78,21 +78,8 @@ impl Sweep {
     /// Writes, stops, writes more and kills, so that the last writes are only in the log. Both moments are saved.
     async fn prepare(args: &FileSweepArgs, members: usize) -> Result<Self> {
         let program = args.program.clone().map_or_else(|| beside("xebec"), Ok)?;
-        let setting = Setting {
-            witness: false,
-            level: Level::Store,
-            program: std::path::absolute(program)?,
-            upgrade_to: None,
-            members,
-            agents: 0,
-            folder: std::path::absolute(args.data_dir.join(members.to_string()))?,
-            loopback: true,
-            round_trip: Duration::ZERO,
-            slow_fsync: None,
-            clock_offset: None,
-            disk_bytes: None,
-            environment: Vec::new(),
-        };
+        let folder = args.data_dir.join(members.to_string());
+        let setting = Setting::store_on_loopback(std::path::absolute(program)?, members, &folder)?;
         let mut sweep = Self {
             cluster: Cluster::start(&setting).await?,
             random: Random::new(args.seed),

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use crate::bench::store::Client;
-use crate::cluster::{Cluster, Level, Setting, tail};
+use crate::cluster::{Cluster, Setting, tail};
 use crate::run::{beside, in_one_thread};
 
 /// How long a store may take to start on what a loss of power has left.
@@ -84,19 +84,6 @@ async fn await_start(cluster: &mut Cluster, number: usize) -> Result<()> {
 
 fn setting(args: &PowerLossArgs, members: usize, folder: &str) -> Result<Setting> {
     std::fs::create_dir_all(&args.data_dir)?;
-    Ok(Setting {
-        witness: false,
-        level: Level::Store,
-        program: built(args.program.as_ref(), "xebec")?,
-        upgrade_to: None,
-        members,
-        agents: 0,
-        folder: std::path::absolute(args.data_dir.join(folder))?,
-        loopback: true,
-        round_trip: Duration::ZERO,
-        slow_fsync: None,
-        clock_offset: None,
-        disk_bytes: None,
-        environment: Vec::new(),
-    })
+    let program = built(args.program.as_ref(), "xebec")?;
+    Setting::store_on_loopback(program, members, &args.data_dir.join(folder))
 }
