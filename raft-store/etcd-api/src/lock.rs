@@ -24,15 +24,14 @@ impl Lock for Front {
             front: self.clone(),
             key: Some(ticket.key.clone()),
         };
-        let (first, seen) = self.first(&prefix).await?;
-        if first.is_some_and(|first| first.create_revision != ticket.revision) {
+        if !ticket.is_first {
             self.wait_first(&prefix, ticket.revision).await?;
             // The lease may have ended meanwhile.
             let (first, now) = self.first(&prefix).await?;
             if first.is_none_or(|first| first.key != ticket.key) {
                 return Err(Status::unknown("mutex: session is expired"));
             }
-            revision = now.max(seen);
+            revision = now;
         }
         waiting.key = None;
         Ok(Response::new(pb::LockResponse {

@@ -17,6 +17,8 @@ pub(crate) struct Ticket {
     pub header_revision: i64,
     /// The key as it is, if it was there already.
     pub found: Option<KeyValue>,
+    /// Whether no other waiter was ahead at `header_revision`.
+    pub is_first: bool,
 }
 
 /// As etcd's own client inside it loses the code of an error, and keeps its words.
@@ -70,16 +72,17 @@ impl Front {
         let (response, _) = self
             .run_txn(store::TxnRequest {
                 compare: vec![created_at(&key, 0)],
-                success: vec![RequestOp::Put(put)],
-                failure: vec![RequestOp::Range(get)],
+                success: vec![RequestOp::Put(put), RequestOp::Range(oldest_key(prefix))],
+                failure: vec![RequestOp::Range(get), RequestOp::Range(oldest_key(prefix))],
                 fence: None,
             })
             .await
             .map_err(without_code)?;
-        let found = match response.responses.into_iter().next() {
-            Some(ResponseOp::Range(found)) => found.kvs.into_iter().next(),
+        let mut keys = response.responses.into_iter().map(|one| match one {
+            ResponseOp::Range(range) => range.kvs.into_iter().next(),
             _ => None,
-        };
+        });
+        let (found, first) = (keys.next().flatten(), keys.next().flatten());
         let revision = found
             .as_ref()
             .map_or(response.revision, |kv| kv.create_revision);
@@ -88,6 +91,7 @@ impl Front {
             revision,
             header_revision: response.revision,
             found,
+            is_first: first.is_none_or(|first| first.create_revision == revision),
         })
     }
 
@@ -131,13 +135,7 @@ impl Front {
 
     /// The first in line.
     pub(crate) async fn first(&self, prefix: &[u8]) -> Result<(Option<KeyValue>, i64), Status> {
-        let request = store::RangeRequest {
-            range: KeyRange::prefix(prefix.to_vec()),
-            limit: 1,
-            sort_target: store::SortTarget::CreateRevision,
-            sort_order: store::SortOrder::Ascend,
-            ..Default::default()
-        };
+        let request = oldest_key(prefix);
         let response = self.read_keys(request).await.map_err(without_code)?;
         Ok((response.kvs.into_iter().next(), response.revision))
     }
@@ -150,6 +148,17 @@ impl Front {
         };
         let response = self.delete_keys(request).await.map_err(without_code)?;
         Ok(response.revision)
+    }
+}
+
+/// The request for the key of the waiter who came first.
+fn oldest_key(prefix: &[u8]) -> store::RangeRequest {
+    store::RangeRequest {
+        range: KeyRange::prefix(prefix.to_vec()),
+        limit: 1,
+        sort_target: store::SortTarget::CreateRevision,
+        sort_order: store::SortOrder::Ascend,
+        ..Default::default()
     }
 }
 
