@@ -253,14 +253,14 @@ pub fn warn_about_two(store: &Store) {
 /// Returns when this master cannot go on, with its last words.
 pub async fn ended(store: &Store, server: &Path, fenced: &Fenced) -> Error {
     tokio::select! {
-        why = store.ended() => removed(server, &why),
+        why = store.ended() => if store.is_excluded() { removed(server, &why) } else { Error::msg(why) },
         error = fenced.wait(server) => error.into(),
     }
 }
 
 /// A start may fail on a damaged block before the store has acted on the damage. It must then lead to a repair, or name the way out.
 pub async fn failed_start(store: &Store, error: Error) -> Error {
-    if !format!("{error:#}").contains("Corruption") {
+    if !store.has_met_damage() {
         return error;
     }
     match tokio::time::timeout(DAMAGE_NOTICED, store.ended()).await {
@@ -270,9 +270,6 @@ pub async fn failed_start(store: &Store, error: Error) -> Error {
 }
 
 fn removed(server: &Path, why: &str) -> Error {
-    if !why.contains("remove") {
-        return anyhow::anyhow!("{why}");
-    }
     anyhow::anyhow!(
         "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",
         rejoin::command(server)

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::OpenError;
+use crate::disk::WriteError;
 use crate::mvcc::engine::EngineError;
 
 /// How a disk or file system reports a block that it cannot return: a bad sector, or a failed checksum of Btrfs, ZFS, ext4 or XFS.
@@ -47,10 +48,14 @@ pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     }
 }
 
-/// An [`OpenError`] that tells damage from all else. The public type cannot gain a variant compatibly.
-#[derive(Debug)]
+/// An [`OpenError`] that tells damage and a full disk from all else. The public type cannot gain a variant compatibly.
+#[derive(Debug, thiserror::Error)]
 pub enum DataError {
+    #[error(transparent)]
     Damaged(Damage),
+    #[error(transparent)]
+    DiskFull(OpenError),
+    #[error(transparent)]
     Other(OpenError),
 }
 
@@ -59,7 +64,7 @@ impl DataError {
     pub fn into_damage(self) -> Result<Damage, OpenError> {
         match self {
             Self::Damaged(damage) => Ok(damage),
-            Self::Other(error) => Err(error),
+            Self::DiskFull(error) | Self::Other(error) => Err(error),
         }
     }
 }
@@ -89,6 +94,11 @@ impl From<OpenError> for DataError {
                 offset,
                 reason,
             } => Self::Damaged(Damage::log(&file, offset, reason)),
+            OpenError::DataDir { ref source, .. } | OpenError::Log(ref source)
+                if source.is_disk_full() =>
+            {
+                Self::DiskFull(error)
+            }
             other => Self::Other(other),
         }
     }
@@ -98,6 +108,7 @@ impl From<EngineError> for DataError {
     fn from(error: EngineError) -> Self {
         match error.damage() {
             Some(damage) => Self::Damaged(damage),
+            None if error.is_disk_full() => Self::DiskFull(OpenError::State(error.to_string())),
             None => Self::Other(OpenError::State(error.to_string())),
         }
     }

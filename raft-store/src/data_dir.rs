@@ -278,8 +278,7 @@ impl DataDir {
                 format: AUTH_FORMAT,
                 ..*current
             };
-            write_identity(&self.path, &next)
-                .map_err(|error| EngineError::Io(error.to_string()))?;
+            write_identity(&self.path, &next).map_err(EngineError::from)?;
             *current = next;
         }
         Ok(())

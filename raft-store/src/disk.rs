@@ -7,6 +7,7 @@ mod reserve;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -111,9 +112,19 @@ pub fn release_reserve_for_start(data_dir: &Path) {
     }
 }
 
-/// Whether an error says that the disk is full. By its text: RocksDB's errors have nothing else.
-pub fn is_disk_full(error: &dyn Display) -> bool {
-    error.to_string().contains("No space left")
+/// An error of a write, which may have failed for lack of space.
+pub trait WriteError: Display {
+    fn is_disk_full(&self) -> bool;
+}
+
+/// How a file system reports that it is full, or that the quota of a user or directory is used up.
+pub const DISK_FULL_ERRORS: [i32; 2] = [libc::ENOSPC, libc::EDQUOT];
+
+impl WriteError for io::Error {
+    fn is_disk_full(&self) -> bool {
+        let mut kinds = DISK_FULL_ERRORS.into_iter().map(Self::from_raw_os_error);
+        kinds.any(|full| full.kind() == self.kind())
+    }
 }
 
 impl Disk {
@@ -291,7 +302,7 @@ impl Disk {
     }
 
     /// Repeats a write for as long as it finds the disk full, and releases `needed` of the reserve for it.
-    pub async fn retry<T, E: Display, F: Future<Output = Result<T, E>>>(
+    pub async fn retry<T, E: WriteError, F: Future<Output = Result<T, E>>>(
         &self,
         needed: Amount,
         mut write: impl FnMut() -> F,
@@ -307,7 +318,7 @@ impl Disk {
     }
 
     /// [`Self::retry`] for a thread that may block.
-    pub fn retry_blocking<T, E: Display>(
+    pub fn retry_blocking<T, E: WriteError>(
         &self,
         needed: Amount,
         mut write: impl FnMut() -> Result<T, E>,
@@ -339,8 +350,8 @@ impl<'a> Wait<'a> {
         }
     }
 
-    fn goes_on_after(&mut self, error: &dyn Display) -> bool {
-        if !is_disk_full(error) || self.disk.is_closed() {
+    fn goes_on_after(&mut self, error: &dyn WriteError) -> bool {
+        if !error.is_disk_full() || self.disk.is_closed() {
             return false;
         }
         if self.released.is_none() {

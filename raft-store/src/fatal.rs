@@ -5,15 +5,27 @@
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::disk::WriteError;
+
+/// Ends the process after a write that has failed.
+pub fn end_after_write(what: &str, error: &dyn WriteError) -> ! {
+    if error.is_disk_full() {
+        let advice = "the disk is full: free up space and restart; no acknowledged write is lost";
+        exit(what, error, advice)
+    }
+    end_process(what, error)
+}
+
+/// Ends the process when the state on disk is no longer known.
+pub fn end_process(what: &str, error: &dyn Display) -> ! {
+    let advice = "the state on disk is unknown to this process: check the disk, then restart";
+    exit(what, error, advice)
+}
+
 /// Says what failed and what an operator should do, and ends the process with status 1.
 #[allow(clippy::disallowed_methods)]
-pub fn end_process(what: &str, error: &dyn Display) -> ! {
+fn exit(what: &str, error: &dyn Display, advice: &str) -> ! {
     let text = error.to_string();
-    let advice = if crate::disk::is_disk_full(error) {
-        "the disk is full: free up space and restart; no acknowledged write is lost"
-    } else {
-        "the state on disk is unknown to this process: check the disk, then restart"
-    };
     tracing::error!(error = text, advice, "{what} failed; ending");
     eprintln!("{what} failed: {text}; ending: {advice}");
     std::process::exit(1)

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::damage::Damage;
 use crate::data_dir::{DataDir, LOST_AND_FOUND, REPAIR};
-use crate::fatal::end_process;
+use crate::fatal::end_after_write;
 use crate::log::LogStorage;
 use crate::mvcc::engine::EngineError;
 use crate::planted::{Bug, planted};
@@ -304,7 +304,7 @@ impl Repairs {
         if let Some(damage) = error.damage() {
             self.require(Defect::Unreadable, &damage.to_string());
         }
-        end_process(what, error)
+        end_after_write(what, error)
     }
 
     fn save_marker(&self) -> io::Result<()> {

@@ -36,7 +36,7 @@ impl Engine {
     pub(super) fn verify_blob_files(&self) -> Result<(), EngineError> {
         let before = self.blob_bytes();
         let path = &self.directory.path;
-        let files = std::fs::read_dir(path).map_err(|error| EngineError::Io(error.to_string()))?;
+        let files = std::fs::read_dir(path).map_err(EngineError::from)?;
         let blobs = files
             .flatten()
             .filter(|file| file.path().extension().is_some_and(|end| end == "blob"));

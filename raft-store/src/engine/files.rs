@@ -7,28 +7,24 @@ use std::path::{Path, PathBuf};
 use rocksdb::ErrorKind;
 
 use crate::damage::BAD_BLOCK_ERRORS;
+use crate::disk::DISK_FULL_ERRORS;
 use crate::mvcc::engine::EngineError;
 
 /// Gives an error of RocksDB its type. Its C API passes an `errno` only as the C library's text.
 pub(super) fn failed(error: rocksdb::Error) -> EngineError {
-    let is_damage = match error.kind() {
-        ErrorKind::Corruption => true,
-        ErrorKind::IOError | ErrorKind::NotFound => names_lost_data(error.as_ref()),
-        _ => false,
-    };
-    match is_damage {
-        true => EngineError::Unreadable(error.into_string()),
-        false => EngineError::Io(error.into_string()),
-    }
-}
-
-fn names_lost_data(message: &str) -> bool {
-    let mut codes = BAD_BLOCK_ERRORS.into_iter().chain([libc::ENOENT]);
-    codes.any(|code| {
-        let text = io::Error::from_raw_os_error(code).to_string();
+    let (kind, message) = (error.kind(), error.into_string());
+    let names = |code: &i32| {
+        let text = io::Error::from_raw_os_error(*code).to_string();
         text.split_once(" (os error")
             .is_some_and(|(text, _)| message.contains(text))
-    })
+    };
+    let is_lost = BAD_BLOCK_ERRORS.iter().chain(&[libc::ENOENT]).any(names);
+    match kind {
+        _ if DISK_FULL_ERRORS.iter().any(names) => EngineError::DiskFull(message),
+        ErrorKind::Corruption => EngineError::Unreadable(message),
+        ErrorKind::IOError | ErrorKind::NotFound if is_lost => EngineError::Unreadable(message),
+        _ => EngineError::Io(message),
+    }
 }
 
 fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
@@ -46,7 +42,7 @@ fn holds_rows(file: &Path) -> bool {
 
 /// Whether anything was ever flushed into `path`.
 pub(super) fn has_rows(path: &Path) -> Result<bool, EngineError> {
-    let files = list(path).map_err(|error| EngineError::Io(error.to_string()))?;
+    let files = list(path).map_err(EngineError::from)?;
     Ok(files.iter().any(|file| holds_rows(file)))
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use fill_disk::SmallDisk;
 
 use super::Engine;
-use crate::disk::{FOR_STATE, is_disk_full};
+use crate::disk::{FOR_STATE, WriteError};
 use crate::mvcc::engine::{Family, Read, WriteSet};
 
 #[test]
@@ -19,13 +19,13 @@ fn what_the_reserve_releases_is_enough_to_resume_after_a_failed_flush() {
     fill_disk::bytes(disk.path()).unwrap();
     // Retries must not delay the recovery.
     for _ in 0..100 {
-        assert!(is_disk_full(&engine.flush().unwrap_err()));
+        assert!(engine.flush().unwrap_err().is_disk_full());
     }
 
     fill_disk::undo(disk.path()).unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     while let Err(error) = engine.flush() {
-        assert!(is_disk_full(&error) && Instant::now() < deadline, "{error}");
+        assert!(error.is_disk_full() && Instant::now() < deadline, "{error}");
         std::thread::park_timeout(Duration::from_millis(200));
     }
     let flushed = Engine::open_read_only(&path).unwrap().unwrap();

@@ -27,7 +27,7 @@ use super::state::{Position, State};
 use crate::damage::Damage;
 use crate::descriptors::open_with_retry;
 use crate::disk::{Disk, FOR_LOG};
-use crate::fatal::{end_process, ends_the_process};
+use crate::fatal::{end_after_write, ends_the_process};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::raft::{LogId, TypeConfig, Vote, Votes};
@@ -349,7 +349,7 @@ impl Flusher {
         }
         shared.set_syncing(true);
         if let Err(error) = self.flush(shared, &mut batch) {
-            end_process("writing the Raft log", &error);
+            end_after_write("writing the Raft log", &error);
         }
         shared.set_syncing(false);
         batch.waiters.drain(..).for_each(Waiter::complete);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::codec::DecodeError;
 use crate::damage::Damage;
+use crate::disk::WriteError;
 
 /// The column families.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +51,8 @@ impl Family {
 pub enum EngineError {
     #[error("{0}")]
     Io(String),
+    #[error("{0}")]
+    DiskFull(String),
     /// A file is missing, fails its checksum, or is on a bad block.
     #[error("{0}")]
     Unreadable(String),
@@ -60,11 +63,27 @@ pub enum EngineError {
     },
 }
 
+impl From<std::io::Error> for EngineError {
+    fn from(error: std::io::Error) -> Self {
+        if error.is_disk_full() {
+            Self::DiskFull(error.to_string())
+        } else {
+            Self::Io(error.to_string())
+        }
+    }
+}
+
+impl WriteError for EngineError {
+    fn is_disk_full(&self) -> bool {
+        matches!(self, Self::DiskFull(_))
+    }
+}
+
 impl EngineError {
     /// None if the stored data is not the cause.
     pub fn damage(&self) -> Option<Damage> {
         match self {
-            Self::Io(_) => None,
+            Self::Io(_) | Self::DiskFull(_) => None,
             Self::Unreadable(_) | Self::Damaged { .. } => Some(Damage::State(self.to_string())),
         }
     }

@@ -19,7 +19,7 @@ use crate::Error;
 use crate::codec::{Reader, put_u64};
 use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
-use crate::disk::{Disk, FOR_STATE, is_disk_full};
+use crate::disk::{Disk, FOR_STATE, WriteError};
 use crate::engine::{Engine, Snapshot};
 use crate::metrics::Metrics;
 use crate::mvcc::RevisionBounds;
@@ -186,7 +186,7 @@ impl StateMachine {
         let commit = || {
             std::future::ready(
                 crate::threads::simulated_write()
-                    .map_err(|error| EngineError::Io(error.to_string()))
+                    .map_err(EngineError::from)
                     .and_then(|()| data_dir.prepare_for(auth))
                     .and_then(|()| engine.commit(writes)),
             )
@@ -306,7 +306,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             match self.commit(applied).await {
                 Ok(()) => self.publish(applied, effects, responses),
                 // The member stops while it waits for space.
-                Err(error) if is_disk_full(&error) => return Err(io::Error::other(error)),
+                Err(error) if error.is_disk_full() => return Err(io::Error::other(error)),
                 // Some of it may have been written: only the log says what the state should be.
                 Err(error) => self
                     .outputs

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::quota::Quota;
-use crate::disk::{Disk, FOR_STATE, is_disk_full};
+use crate::disk::{Disk, FOR_STATE, WriteError};
 use crate::engine::Snapshot;
 use crate::fault;
 use crate::limits;
@@ -77,7 +77,7 @@ pub async fn clean(
         };
         match crate::threads::spawn_blocking(step).await {
             Ok(Ok(())) => drop(cleaned.send_replace(target)),
-            Ok(Err(error)) if disk.is_closed() && is_disk_full(&error) => return,
+            Ok(Err(error)) if disk.is_closed() && error.is_disk_full() => return,
             // As for every other write of the state. To go on would leave those waiting who asked for it.
             Ok(Err(error)) => repairs.end_process("cleaning up after a compaction", &error),
             Err(error) if error.is_panic() => {
@@ -187,7 +187,7 @@ fn clean_to(
         if !removed.is_worth_a_flush() || engine.blob_bytes() > 0 {
             removed.add(&view.snapshot, &writes)?;
         }
-        fault::before_cleaning().map_err(|error| EngineError::Io(error.to_string()))?;
+        fault::before_cleaning().map_err(EngineError::from)?;
         engine.commit(&writes)?;
         writes.clear();
     }

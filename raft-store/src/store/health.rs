@@ -40,6 +40,17 @@ impl Store {
         damage.as_ref().map(ToString::to_string)
     }
 
+    /// Whether a read or a write of the log or the state has met damage, also if the member has not acted on it yet.
+    pub fn has_met_damage(&self) -> bool {
+        let integrity = &self.inner.node.prober.integrity;
+        integrity.damage_met(&self.inner.view).is_some()
+    }
+
+    /// Whether the member has ended because the cluster has removed it, or knows it with data that it has lost.
+    pub fn is_excluded(&self) -> bool {
+        self.inner.node.peers.excluded().borrow().is_some()
+    }
+
     /// Whether the member has ended because its data is wrong. Opening it again repairs it.
     pub fn needs_repair(&self) -> bool {
         self.inner.node.prober.integrity.repairs.is_pending()

@@ -11,7 +11,7 @@ use super::open::assemble;
 use super::{Store, bootstrap};
 use crate::damage::DataError;
 use crate::data_dir::{DataDir, Identity};
-use crate::disk::{is_disk_full, release_reserve_for_start};
+use crate::disk::release_reserve_for_start;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::LogId;
 use crate::raft::query::{RepairOrder, Report};
@@ -36,19 +36,19 @@ pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> 
     loop {
         release_reserve_for_start(&config.data_dir);
         match try_open(config.clone(), options.clone()).await {
-            Err(error) if has_data && is_disk_full(&error) => {
+            Err(DataError::DiskFull(error)) if has_data => {
                 if attempts % 60 == 0 {
                     tracing::error!(%error, "the disk is full: waiting for space to start");
                 }
                 attempts += 1;
             }
-            opened => return opened,
+            opened => return Ok(opened?),
         }
         tokio::time::sleep(limits::DISK_LOOK_INTERVAL).await;
     }
 }
 
-async fn try_open(config: Config, options: Options) -> Result<Store, OpenError> {
+async fn try_open(config: Config, options: Options) -> Result<Store, DataError> {
     let network = config
         .peer_network
         .clone()
@@ -73,7 +73,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, OpenError> 
         match assemble(&startup).await {
             // Replaying the log reads blocks that the inspection has not.
             Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
-            opened => return Ok(opened?),
+            opened => return opened,
         }
     }
 }
@@ -88,7 +88,7 @@ impl Startup {
         }
     }
 
-    async fn repair(&self, order: RepairOrder) -> Result<Store, OpenError> {
+    async fn repair(&self, order: RepairOrder) -> Result<Store, DataError> {
         let repairs = self.repairs.clone();
         let moved = spawn_blocking(move || repairs.move_aside(order)).await;
         moved.map_err(|error| OpenError::Log(error.into()))??;
@@ -100,7 +100,7 @@ impl Startup {
         };
         if let Err(error) = finished {
             store.shutdown().await;
-            return Err(error);
+            return Err(error.into());
         }
         tracing::info!(
             revision = store.revision(),
