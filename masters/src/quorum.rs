@@ -64,7 +64,7 @@ fn explanation(
     if voters == 0 && !hears_leader {
         (
             "this master is joining, and no leader has reached it yet",
-            "wait, and open its peer port to the other masters; if `xebec member list` there no longer shows it, stop it and run `xebec cluster rejoin --join URL --token TOKEN`",
+            "open its peer port to the other masters; they remove it after five minutes",
         )
     } else if hears_leader {
         (

@@ -1,10 +1,12 @@
-//! A member that waits for its repair expects the leader's call. No call comes if the member has moved, is a copy, or was removed,
-//! so it asks the others what they know of it.
+//! A member that joins, or waits for its repair, expects the leader's call. No call comes if the member has moved, is a copy, or was
+//! removed, so it asks the others what they know of it.
+
+use tokio::task::JoinHandle;
 
 use super::bootstrap::ask_all;
 use super::startup::Startup;
-use crate::peer::Peers;
-use crate::raft::{Membership, attributes, copy_message, move_is_rejected};
+use crate::peer::{Peers, Rejection};
+use crate::raft::{Membership, Node, attributes, copy_message, move_is_rejected};
 use crate::{Bootstrap, OpenError, limits};
 
 /// Has a new address registered. Returns only if this process can never be repaired.
@@ -35,6 +37,28 @@ pub async fn announce(startup: &Startup, members: Option<&Membership>, peers: &P
         }
         tokio::time::sleep(limits::PROBE_INTERVAL).await;
     }
+}
+
+/// Ends a member that is removed before any leader has reached it. It has no list of members yet, so it calls nobody otherwise.
+pub fn watch_for_removal(startup: &Startup, node: &Node) -> JoinHandle<()> {
+    let (network, urls) = (startup.network.clone(), known_urls(startup, None));
+    let (peers, mut ended) = (node.peers.clone(), node.ended.clone());
+    let ask = async move {
+        while peers.roster().incarnations.is_empty() {
+            tokio::time::sleep(limits::PROBE_INTERVAL).await;
+            let (me, responses) = (peers.me, ask_all(&network, &urls).await);
+            let mut own_cluster = responses.iter().filter(|one| one.cluster == me.cluster);
+            if own_cluster.any(|one| one.removed.contains(&me.member)) {
+                return peers.exclude(Rejection::Removed);
+            }
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            () = ask => {}
+            _ = ended.changed() => {}
+        }
+    })
 }
 
 /// Where other members may be. The state may be unreadable, and the other sources outdated.

@@ -13,6 +13,7 @@ use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
+use super::announce::watch_for_removal;
 use super::disk_monitor::DiskMonitor;
 use super::leader_leases::LeaderLeases;
 use super::lessor::Lessor;
@@ -63,6 +64,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let is_alone = sole_voter.load(Ordering::SeqCst) && !startup.repairs.is_pending();
     shared.disk.set_blocks_writes(is_low && is_alone);
     background.push(shared.monitor_disk(&node, leadership.clone(), 2 * config.election_timeout));
+    background.push(watch_for_removal(startup, &node));
     if is_alone {
         await_lead(leadership.clone()).await?;
     }

@@ -197,6 +197,21 @@ async fn five_members_with_a_learner_that_is_promoted_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_no_leader_can_reach_learns_of_its_removal() {
+    let (mut cluster, url) = (Cluster::found(1).await, free_url());
+    let added = cluster.member(0).member_add(vec![url.clone()], false).await;
+    let members = vec![("m0".to_owned(), cluster.url(0))];
+    let at = cluster.add_config("m1", &url, Bootstrap::Existing { members });
+    cluster.configs[at].listen_peer_urls = vec![free_url()];
+    cluster.start(at).await;
+    let removal = cluster.member(0).member_remove(added.unwrap().0.id);
+    within(removal).await.unwrap();
+    within(cluster.member(at).ended()).await;
+    assert!(cluster.member(at).is_excluded());
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_on_request_and_at_shutdown() {
     let mut cluster = Cluster::found(3).await;
     let old = cluster.leader(None).await;
