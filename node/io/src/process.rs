@@ -1,10 +1,12 @@
 //! Processes that need not be children of the agent: containerd, its shims and the cluster DNS outlive it. Their exit is seen on a pidfd.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid,
+};
 use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
@@ -48,10 +50,15 @@ impl Process {
         state.is_some_and(|(_, rest)| rest.starts_with('T'))
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has ended. If it was started before the agent executed itself again, it is also reaped.
     pub async fn ended(&self) {
         // A pidfd is readable once its process has ended; an error can only mean the same.
         let _ = self.pidfd.readable().await;
+        // It fails for a process that is no child, or was reaped already.
+        let _ = waitid(
+            WaitId::PidFd(self.pidfd.as_fd()),
+            WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+        );
     }
 
     /// One that has ended needs none.
@@ -95,4 +102,18 @@ pub fn same_file(a: &Path, b: &Path) -> bool {
 )]
 pub fn async_fd(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::new(fd)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    #[expect(clippy::zombie_processes, reason = "the test is that none stays")]
+    async fn a_child_that_nobody_waits_for_leaves_no_zombie() {
+        let child = std::process::Command::new("true").spawn().unwrap();
+        let process = Process::of(Pid::from_child(&child)).unwrap();
+        process.ended().await;
+        assert!(!Path::new(&format!("/proc/{}", child.id())).exists());
+    }
 }
