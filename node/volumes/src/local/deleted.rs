@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::folder::{Deletion, Description};
 use super::kept::KeptVolume;
 use super::retention::{self, Expiry};
-use super::{IMAGE, LocalVolumes, Node, ProvisionedVolume, image};
+use super::{IMAGE, LocalVolumes, Node, ProvisionedVolume, filesystem, folder, image};
 use crate::driver::Result;
 use crate::exec::blocking;
 
@@ -153,6 +153,15 @@ fn warn(status: &Status) {
     );
 }
 
+/// Frees the blocks of an image that hold no data.
+fn release_unused(image: &Path, description: &Description) -> Result<()> {
+    image::release_unwritten(image).map_err(folder::failed(image))?;
+    match &description.fs_type {
+        Some(name) if description.used => filesystem::kind(name)?.discard_free_blocks(image),
+        _ => Ok(()),
+    }
+}
+
 impl Node {
     fn keep(&self, handle: &str, request: &KeepRequest) -> Result<Option<Timestamp>> {
         self.release(handle)?;
@@ -187,9 +196,14 @@ impl Node {
             ..self.folders.existing(handle)?
         };
         if description.project.is_none()
-            && let Err(error) = image::release_unwritten(&self.folders.path(handle)?.join(IMAGE))
+            && let Err(error) =
+                release_unused(&self.folders.path(handle)?.join(IMAGE), &description)
         {
-            tracing::warn!(volume = handle, %error, "failed to free the unused blocks of a deleted local volume");
+            tracing::warn!(
+                volume = handle,
+                error = error.message(),
+                "failed to free the unused blocks of a deleted local volume"
+            );
         }
         self.folders.describe(handle, &description)?;
         self.kept.add(&self.folders, handle)

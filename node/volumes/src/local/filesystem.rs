@@ -122,6 +122,15 @@ impl Kind {
         Ok(false)
     }
 
+    /// Gives the blocks of deleted files back to the host. Nobody may have the file system mounted. xfs has no tool for that.
+    pub(super) fn discard_free_blocks(&self, image: &Path) -> Result<()> {
+        if self.name != "ext4" {
+            return Ok(());
+        }
+        // e2fsck discards nothing unless it has found the whole file system consistent.
+        check(&lock(image)?, &["-f", "-p", "-E", "discard", text(image)?])
+    }
+
     /// Whether the file has space for more than the file system counts as its own.
     fn needs_expansion(&self, image: &Path) -> Result<bool> {
         let read = || {

@@ -87,6 +87,28 @@ async fn an_empty_successor_does_not_displace_the_kept_data() {
 }
 
 #[tokio::test]
+async fn a_kept_volume_gives_back_the_blocks_of_deleted_files() {
+    let Some(fixture) = Fixture::new() else {
+        return;
+    };
+    let (volumes, db) = (&fixture.volumes, volume("db", mounted()));
+    volumes.create(request("db", 64)).await.unwrap();
+    let target = fixture.give(&db, "first").await;
+    write(&target.path.join("deleted"), 40).unwrap();
+    write(&target.path.join("rows"), 2).unwrap();
+    std::fs::remove_file(target.path.join("deleted")).unwrap();
+    fixture.take(&db, &target).await;
+    keep(volumes, "db").await.unwrap();
+    let bytes = volumes.current.kept.all()[0].bytes;
+    assert!(bytes < 16 * MIB, "it holds {bytes} bytes");
+
+    volumes.restore("db").await.unwrap();
+    let target = fixture.give(&db, "second").await;
+    assert!(std::fs::read(target.path.join("rows")).unwrap() == vec![7; 2 * MIB as usize]);
+    fixture.take(&db, &target).await;
+}
+
+#[tokio::test]
 async fn a_deleted_volume_comes_back_for_its_claim_alone() {
     let Some(mut fixture) = Fixture::new() else {
         return;
