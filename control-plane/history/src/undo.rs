@@ -218,7 +218,14 @@ impl<'a> Undo<'a> {
         if failed.len() == self.request.changes.len() {
             return true;
         }
+        let taken = conflicts.values().filter(|one| one.goal == Goal::Restore);
+        let taken = HashSet::<_>::from_iter(taken.map(|one| one.name()));
         for (target, step) in self.targets().zip(steps) {
+            if step.effect == Effect::Delete && taken.contains(&target.name()) {
+                step.effect = Effect::Conflict;
+                step.note =
+                    "it stays, because the earlier object of this name is left out".to_owned();
+            }
             let namespace = conflicts.get(target.entry.namespace_uid.as_str());
             let lacks_namespace = namespace.is_some_and(|one| one.goal == Goal::Restore);
             if step.effect.writes() && (lacks_namespace || failed.contains(&target.cause.id)) {

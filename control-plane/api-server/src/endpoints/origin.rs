@@ -24,6 +24,8 @@ pub struct Origin {
 pub struct Undo {
     /// The revision of that change.
     pub change: Revision,
+    /// The write is only tried, as with `dryRun=All`.
+    pub is_dry_run: bool,
     /// The object's `managedFields` are stored as they are sent.
     pub keeps_managers: bool,
     /// What a new object gets in place of the values with which all others begin.

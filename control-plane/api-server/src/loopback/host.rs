@@ -131,7 +131,7 @@ impl Host for ExtensionHost {
         let request = Request {
             method,
             path,
-            query: String::new(),
+            query: if undo.is_dry_run { "dryRun=All" } else { "" }.to_owned(),
             headers,
             body: RequestBody::Ready(body),
             peer: None,

@@ -9,6 +9,7 @@ use crate::api::{Effect, Step};
 use crate::caller::Caller;
 use crate::journal::Entry;
 
+#[derive(Clone)]
 pub(super) struct Decision {
     pub effect: Effect,
     pub note: String,

@@ -1,7 +1,7 @@
 //! How an undo brings one deleted object back.
 
 use api_client::{ClaimData, recover_claim};
-use api_machinery::{ObjectExt, ObjectMutExt, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Reason, Status};
 use serde_json::{Value, json};
 
 use super::Undo;
@@ -34,7 +34,10 @@ impl Undo<'_> {
         current: Option<Value>,
     ) -> Result<Decision, Status> {
         let entry = &target.entry;
-        let current = current.filter(|current| !self.deletes(current));
+        let is_replaced = current
+            .as_ref()
+            .is_some_and(|current| self.deletes(current));
+        let current = current.filter(|_| !is_replaced);
         let restored = current
             .as_ref()
             .filter(|current| current.uid() == entry.change.uid && !current.is_being_deleted());
@@ -79,6 +82,10 @@ impl Undo<'_> {
             earlier.remove_field(&["metadata", field]);
         }
         Ok(match current {
+            None if is_replaced && !self.caller.query.overwrite => {
+                self.admitted(target, self.restore(target, earlier).await?)
+                    .await
+            }
             None => self.restore(target, earlier).await?,
             Some(current) if current.is_being_deleted() => waiting(&current),
             Some(current) if is_back => link(current, self.living_owners(&earlier).await?),
@@ -90,6 +97,33 @@ impl Undo<'_> {
     fn deletes(&self, object: &Value) -> bool {
         let target = self.target(object.uid(), Goal::Delete);
         target.is_some_and(|target| self.decide_creation(target, Some(object)).effect.writes())
+    }
+
+    /// Tries a restore as a dry run, so that no object is deleted to make room for one that admission then rejects.
+    async fn admitted(&self, target: &Target, restore: Decision) -> Decision {
+        if !restore.effect.writes() {
+            return restore;
+        }
+        let (entry, mut trial) = (&target.entry, restore.clone());
+        trial.marks.is_dry_run = true;
+        match trial.send(self.caller, entry, target.cause.id).await {
+            Ok(()) => restore,
+            Err(status) if status.reason == Reason::AlreadyExists => restore,
+            // The newer Service may still hold its addresses and ports.
+            Err(status)
+                if status.reason == Reason::Invalid
+                    && entry.change.group_resource() == SERVICES =>
+            {
+                restore
+            }
+            Err(status) => Decision::new(
+                Effect::Conflict,
+                format!(
+                    "a newer object has this name, and this one would be rejected: {}; --overwrite deletes the newer one anyway",
+                    status.message
+                ),
+            ),
+        }
     }
 
     /// Why the object has no place to come back to.

@@ -66,7 +66,7 @@ impl Target {
         }
     }
 
-    fn name(&self) -> [String; 4] {
+    pub fn name(&self) -> [String; 4] {
         let change = &self.entry.change;
         [
             &change.group,

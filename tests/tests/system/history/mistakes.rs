@@ -311,3 +311,32 @@ fn a_period_deletes_no_data_and_reverts_an_object_that_is_back() -> Result<()> {
     ensure!(get(kubectl, "-n shop configmap/settings")?["data"]["own"] == "0");
     get(kubectl, "-n shop configmap/of-a-chart").map(drop)
 }
+
+#[test]
+fn a_replacement_stays_if_the_earlier_object_would_be_rejected() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let uid =
+        || Ok::<_, anyhow::Error>(get(kubectl, "-n shop pod/web")?["metadata"]["uid"].clone());
+    kubectl.run("create namespace shop")?;
+    until("the namespace takes pods", || {
+        kubectl.run("-n shop run web --image=web --privileged")
+    })?;
+    let since = Timestamp::now();
+    kubectl.run("-n shop delete pod web")?;
+    kubectl.run("-n shop run web --image=web")?;
+    let (replacement, policy) = (uid()?, "pod-security.kubernetes.io/enforce");
+    kubectl.run(&format!("label namespace shop {policy}=baseline"))?;
+
+    let undo = format!("undo --since={since} -n shop pods --yes");
+    fails(kubectl, &undo, "violates PodSecurity")?;
+    // Whatever it reports, it must not delete the pod.
+    let _ = xebec(kubectl, &format!("{undo} --partial"));
+    ensure!(uid()? == replacement);
+
+    kubectl.run(&format!("label namespace shop {policy}-"))?;
+    xebec(kubectl, &undo)?;
+    let pod = get(kubectl, "-n shop pod/web")?;
+    ensure!(pod["spec"]["containers"][0]["securityContext"]["privileged"] == true);
+    Ok(())
+}
