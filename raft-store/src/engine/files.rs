@@ -12,7 +12,10 @@ use crate::mvcc::engine::EngineError;
 
 /// Gives an error of RocksDB its type. Its C API passes an `errno` only as the C library's text.
 pub(super) fn failed(error: rocksdb::Error) -> EngineError {
-    let (kind, message) = (error.kind(), error.into_string());
+    typed(error.kind(), error.into_string())
+}
+
+fn typed(kind: ErrorKind, message: String) -> EngineError {
     let names = |code: &i32| {
         let text = io::Error::from_raw_os_error(*code).to_string();
         text.split_once(" (os error")
@@ -72,12 +75,16 @@ mod tests {
             (libc::EBADMSG, true),
             (libc::ENOENT, true),
             (libc::ENOSPC, false),
+            (libc::EDQUOT, false),
             (libc::EACCES, false),
             (libc::EMFILE, false),
         ] {
             let error = io::Error::from_raw_os_error(code);
             let message = format!("IO error: While pread offset 0 len 9: 000012.blob: {error}");
-            assert_eq!(names_lost_data(&message), expected, "{message}");
+            let error = typed(ErrorKind::IOError, message);
+            assert_eq!(error.damage().is_some(), expected, "{error}");
+            let is_full = matches!(error, EngineError::DiskFull(_));
+            assert_eq!(is_full, DISK_FULL_ERRORS.contains(&code), "{error}");
         }
     }
 }
