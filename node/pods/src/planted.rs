@@ -16,6 +16,8 @@ pub(crate) enum Fault {
     IgnoredPredecessor,
     /// A deletion starts the preStop hook of a container that is being killed again.
     RepeatedPreStop,
+    /// A pod counts as stopped while the runtime still lists its sandbox as ready.
+    TrustedSandboxStop,
 }
 
 #[cfg(test)]

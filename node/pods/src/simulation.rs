@@ -103,6 +103,7 @@ fn planted_faults_are_found() {
         (Fault::ProbesInLockstep, invariants::PROBES_KEEP_PHASE),
         (Fault::IgnoredPredecessor, invariants::SUCCESSOR_WAITS),
         (Fault::RepeatedPreStop, invariants::PRE_STOP_ONCE),
+        (Fault::TrustedSandboxStop, invariants::CONVERGES),
     ] {
         PLANTED.set(Some(fault));
         let seed = (0..2000).find(|seed| {

@@ -13,7 +13,8 @@ use node_resources::allocation::with;
 use super::Desired;
 use super::kill::failure;
 use super::worker::{Next, Worker};
-use crate::observed::Container;
+use crate::observed::{Container, Sandbox};
+use crate::planted::Fault;
 
 /// Wait after something could not be cleared away.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
@@ -184,7 +185,11 @@ impl Worker {
         self.kill_retry.reset();
         // The addresses may be given to another pod from now on.
         self.deps.network.publish(pod, None);
-        let is_stopped = self.refresh_observed().await && self.observed.running().next().is_none();
+        // containerd confirms the stop of a sandbox that has just died by itself before it lists that sandbox as stopped.
+        let is_ready = |sandbox: &Sandbox| sandbox.ready && !Fault::TrustedSandboxStop.is_planted();
+        let is_stopped = self.refresh_observed().await
+            && self.observed.running().next().is_none()
+            && !self.observed.sandboxes.iter().any(is_ready);
         if is_stopped && !gone {
             // The final phase does not wait for the volumes.
             self.report(pod, self.deps.clock.now());

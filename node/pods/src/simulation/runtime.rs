@@ -159,7 +159,13 @@ impl Runtime for World {
     async fn stop_sandbox(&self, id: &str) -> Result<(), Status> {
         self.change(|state| {
             state.kill_at_once(|p| p.sandbox == id);
-            state.end_sandbox(id);
+            // An urgent eviction kills the sandbox's process. containerd then confirms the stop before it has recorded the exit.
+            let uid = state.sandboxes.get(id).map(|s| &s.labels[POD_UID]);
+            let subject = uid.and_then(|uid| state.pods.get(uid));
+            let is_killed = subject.is_some_and(|subject| subject.must_end && subject.grace == 0);
+            if !(is_killed && state.chance(30)) {
+                state.end_sandbox(id);
+            }
             Ok(())
         })
         .await
