@@ -45,7 +45,14 @@ impl Reconfigure {
     pub async fn change(&self, raft: &Raft, change: &Change) -> Result<Vec<Member>, Error> {
         let _turn = self.turn().await;
         self.end_joint(raft).await?;
-        let (membership, facts) = self.look(raft)?;
+        let (mut membership, mut facts) = self.look(raft)?;
+        // A removal must not count on a voter that a new leader only presumes to be up.
+        while matches!(change, Change::Remove { .. })
+            && has_unheard_voter(raft, &membership, &facts)
+        {
+            tokio::time::sleep(self.election_timeout / 20).await;
+            (membership, facts) = self.look(raft)?;
+        }
         if let Some(step) = change.plan(&membership, &facts)? {
             if self.removes_self(&step) {
                 return Err(self.hand_over(raft, &membership, &facts).await);
@@ -132,6 +139,20 @@ impl Reconfigure {
         };
         Ok((metrics.membership_config.membership().clone(), facts))
     }
+}
+
+/// Whether a voter counts as active only because the leader still gives it time to respond.
+fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let is_unheard = |id: &u64| {
+        matches!(
+            metrics.heartbeat.as_ref().and_then(|all| all.get(id)),
+            Some(None)
+        )
+    };
+    let mut others = membership.voter_ids().filter(|id| *id != facts.leader);
+    others.any(|id| facts.active.contains(&id) && is_unheard(&id))
 }
 
 /// Waits until Raft's metrics show the members that are committed now. Raft applies and responds first, and reports afterwards.

@@ -93,7 +93,7 @@ impl World {
             .expect("it is written");
     }
 
-    fn member_id(&self, at: usize) -> u64 {
+    pub fn member_id(&self, at: usize) -> u64 {
         self.hosts[at]
             .store()
             .expect("it serves")

@@ -1,6 +1,6 @@
 //! Faults in a fixed order, and what must follow: how soon another member leads, and when none may. All times are virtual.
 
-use raft_store::{Bootstrap, PutRequest};
+use raft_store::{Bootstrap, Error, PutRequest};
 
 use super::network::MILLI;
 use super::world::{World, name, url};
@@ -9,12 +9,13 @@ use super::{disks, places};
 /// A name, the sizes that the cluster may have, and what is done to it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 12] = [
+const ALL: [Scenario; 13] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
     ("resets", &[3], resets),
     ("refused", &[3], refused),
+    ("removal-after-election", &[3], removal_after_election),
     ("witness", &[2], witness),
     ("far-witness", &[2], far_witness),
     ("no-vote-during-repair", &[3], disks::no_vote_during_repair),
@@ -125,6 +126,25 @@ fn resets(world: &mut World) {
         world.pass(800);
         assert_eq!(world.term(), term, "round {round}");
     }
+}
+
+/// A leader that has just been elected does not remove one of the two members that are up.
+fn removal_after_election(world: &mut World) {
+    let former = world.recover();
+    let (successor, third) = ((former + 1) % 3, (former + 2) % 3);
+    let [former_id, successor_id] = [former, successor].map(|at| world.member_id(at));
+    world.switch_off(third);
+    world.pass(3_000);
+    let removal = world.call(former, |store| async move {
+        store.move_leader(successor_id).await?;
+        store.member_remove(former_id).await
+    });
+    let response = world.await_response(&removal, 15_000);
+    assert!(
+        matches!(response, Some(Err(Error::Unhealthy))),
+        "{response:?}"
+    );
+    world.require_progress(successor);
 }
 
 /// Each follower in turn has every reason to take the leader for dead. That neither elects it, nor counts later.
