@@ -99,6 +99,7 @@ impl<'a> Undo<'a> {
         for entry in &request.changes {
             let mut all = vec![entry];
             all.extend(reactions::uninstallation(entry, &related));
+            all.extend(reactions::uninstall_marks(caller.host, entry, &related).await?);
             if let Some(scale_down) = ScaleDown::of(caller.host, entry).await? {
                 all.extend(scale_down.deleted_claims(&related));
                 condemned.extend(scale_down.condemned_claims(caller.host));

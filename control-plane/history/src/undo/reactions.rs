@@ -1,4 +1,4 @@
-//! Changes that Xebec's own controllers made because of a change, and that no owner reference ties to it.
+//! Changes that Helm or Xebec's own controllers made because of a change, and that no owner reference ties to it.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -13,6 +13,8 @@ use crate::journal::{self, CLAIMS, Entry};
 
 const STATEFUL_SETS: (&str, &str) = ("apps", "statefulsets");
 const HELM_CHARTS: (&str, &str) = ("helm.cattle.io", "helmcharts");
+/// The prefix of the Secrets and ConfigMaps in which Helm records releases.
+const RELEASE_RECORD: &str = "sh.helm.release.v1.";
 
 /// The user as whom Helm uninstalls the release, if the change deleted a HelmChart.
 pub(super) fn helm_user(change: &Change) -> Option<String> {
@@ -43,6 +45,31 @@ pub(super) fn uninstallation<'a>(deletion: &Entry, related: &'a [Entry]) -> Vec<
     let later = related.iter().filter(|entry| entry.change.id > chart.id);
     let later = later.take_while(|entry| !is_successor(entry));
     later.filter(|entry| entry.change.user == user).collect()
+}
+
+/// The updates with which Helm marked the record of a release as uninstalled before it deleted that record. `related` is sorted.
+pub(super) async fn uninstall_marks<'a>(
+    host: &dyn Host,
+    deletion: &Entry,
+    related: &'a [Entry],
+) -> Result<Vec<&'a Entry>, Status> {
+    let (record, mut marks) = (&deletion.change, Vec::new());
+    if record.action != Action::Delete || !record.name.starts_with(RELEASE_RECORD) {
+        return Ok(marks);
+    }
+    let is_earlier = |entry: &&Entry| entry.change.uid == record.uid && entry.change.id < record.id;
+    let earlier = related.iter().rev().filter(is_earlier);
+    for update in earlier.take_while(|entry| entry.change.action == Action::Update) {
+        let states = journal::states(host.store(), update).await?;
+        let status = states
+            .as_ref()
+            .map(|states| states.after.text(&["metadata", "labels", "status"]));
+        if !matches!(status, Some("uninstalling" | "uninstalled")) {
+            break;
+        }
+        marks.push(update);
+    }
+    Ok(marks)
 }
 
 pub(super) fn may_be_scale_down(change: &Change) -> bool {

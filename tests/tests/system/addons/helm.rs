@@ -368,6 +368,13 @@ fn one_undo_reverts_the_uninstallation_of_a_release() -> Result<()> {
     setup.sh("helm upgrade mine ./app --reuse-values --set a=again")?;
     setup.shows("mine", "3:again::")?;
 
+    // The same objects by their names, without the update that marked the release as uninstalling.
+    let objects = kubectl.run("get secret -l name=mine -o name")? + "configmap/mine pvc/data";
+    setup.sh("helm uninstall mine")?;
+    undo(&Vec::from_iter(objects.split_whitespace()))?;
+    setup.sh("helm upgrade mine ./app --reuse-values --set a=named")?;
+    setup.shows("mine", "4:named::")?;
+
     // The deletion of a HelmChart includes what Helm has done for it.
     setup.apply(&chart("shop", Value::Null))?;
     setup.has_status("shop", "Deployed")?;
