@@ -27,6 +27,7 @@ mod snapshot;
 mod snapshot_test;
 mod state_machine;
 mod submit;
+mod term_changes;
 mod transfer;
 mod types;
 mod verifier;

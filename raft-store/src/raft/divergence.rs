@@ -28,10 +28,11 @@ pub struct Acknowledged {
     pub durable: Durable,
 }
 
-/// `vote`, `purged`, `last` and `entry` are the leader's; `entry` is none for what it has purged.
+/// All but the last two arguments are the leader's. `entry` is none for what it has purged, and `purged` has the ids that it
+/// remembers of that part of its history.
 pub fn compare(
     vote: Vote,
-    purged: Option<LogId>,
+    purged: &[LogId],
     last: u64,
     entry: impl Fn(u64) -> Option<EntryMark>,
     known: Acknowledged,
@@ -59,7 +60,7 @@ pub fn compare(
         None => {
             must_have
                 && (theirs.id.index > last
-                    || purged.is_some_and(|purged| contradicts(theirs.id, purged)))
+                    || purged.iter().any(|ours| contradicts(theirs.id, *ours)))
         }
     };
     let second_leader = follower
@@ -125,6 +126,22 @@ mod tests {
                 0,
                 diverged(2),
             ),
+            (
+                "more of a purged term",
+                1,
+                (1, 4, 7),
+                (1, 4, 7),
+                0,
+                diverged(4),
+            ),
+            (
+                "a purged term too early",
+                2,
+                (2, 3, 7),
+                (2, 3, 7),
+                0,
+                diverged(3),
+            ),
             ("ahead", 2, (2, 25, 7), (2, 25, 7), 0, diverged(25)),
             (
                 "the same id again",
@@ -156,7 +173,7 @@ mod tests {
             assert_eq!(
                 compare(
                     Vote::new_committed(4, 1),
-                    Some(log_id(2, 4)),
+                    &[log_id(1, 3), log_id(2, 4)],
                     20,
                     entry,
                     known,

@@ -33,6 +33,7 @@ use super::service::{Accepted, PeerService};
 use super::state_machine::{Applied, StateMachine};
 use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
+use super::verifier::Verifier;
 use super::watchdog::watch_files;
 use super::witness::yield_leadership;
 use crate::config::{Config, OpenError, Options};
@@ -346,7 +347,7 @@ fn network(parts: &Parts, log: &LogStorage) -> Network {
     Network {
         peers: Arc::new(peers),
         candidacy: Arc::new(Candidacy::new(log.votes())),
-        verifier: Arc::default(),
+        verifier: Arc::new(Verifier::new(parts.leases.view.clone())),
     }
 }
 

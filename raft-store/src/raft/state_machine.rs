@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::snapshot::{
     RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of,
 };
+use super::term_changes::TermChanges;
 use super::types::{LogId, Membership, Payload, StoredMembership, TypeConfig};
 use crate::Error;
 use crate::codec::{Reader, put_u64};
@@ -76,6 +77,7 @@ pub struct StateMachine {
     mvcc: Mvcc,
     writes: WriteSet,
     applied: Option<LogId>,
+    term_changes: TermChanges,
     membership: StoredMembership,
     kept: Arc<Mutex<SnapshotState>>,
     data_dir: Arc<DataDir>,
@@ -106,6 +108,7 @@ impl StateMachine {
             last_membership: membership.clone(),
         });
         Ok(Self {
+            term_changes: TermChanges::load(&*engine)?,
             engine,
             mvcc,
             writes: WriteSet::default(),
@@ -158,6 +161,8 @@ impl StateMachine {
                 responses.push((batch, results));
             }
         }
+        self.term_changes
+            .note(self.applied, log_id, &mut self.writes);
         self.applied = Some(log_id);
         Ok(())
     }
@@ -411,6 +416,7 @@ impl StateMachine {
         };
         let removed = load_removed(&*engine).map_err(io::Error::other)?;
         self.outputs.removed.send_replace(removed);
+        self.term_changes = TermChanges::load(&*engine).map_err(io::Error::other)?;
         self.mvcc = mvcc;
         self.applied = applied;
         self.membership = membership;

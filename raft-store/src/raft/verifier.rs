@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
@@ -14,14 +15,16 @@ use super::divergence::{Acknowledged, compare};
 use super::prober::Prober;
 use super::query::{Condition, LogSummary, Query, RepairOrder};
 use super::relocation::move_is_uncommitted;
+use super::state_machine::Applied;
+use super::term_changes::TermChanges;
 use super::types::Vote;
 use crate::limits::PEER_RESPONSE_TIMEOUT;
 use crate::peer::{Connection, PeerError};
 use crate::planted::{Bug, planted};
 use crate::repair::policy::{Admission, Follower, admit};
 
-#[derive(Default)]
 pub struct Verifier {
+    view: Arc<ArcSwap<Applied>>,
     /// Set once Raft runs, which needs the network first.
     pub prober: OnceLock<Arc<Prober>>,
     /// The last decision about each member. A lasting one is logged once.
@@ -42,6 +45,14 @@ fn held_back(why: impl ToString) -> Unverified {
 }
 
 impl Verifier {
+    pub fn new(view: Arc<ArcSwap<Applied>>) -> Self {
+        Self {
+            view,
+            prober: OnceLock::new(),
+            decided: Mutex::default(),
+        }
+    }
+
     /// Succeeds if the leader of `vote` may replicate to `member` over this connection.
     pub async fn verify(
         &self,
@@ -79,10 +90,14 @@ impl Verifier {
             return Err(held_back("its new address is not committed yet"));
         }
         let last = log.last().map_or(0, |id| id.index);
+        // A leader that cannot read them cannot send its state either.
+        let TermChanges(mut purged) =
+            TermChanges::load(&self.view.load().snapshot).unwrap_or_default();
+        purged.extend(log.purged());
         let follower = Follower {
             finding: compare(
                 vote,
-                log.purged(),
+                &purged,
                 last,
                 |index| log.mark(index),
                 known,

@@ -64,13 +64,16 @@ impl Fault {
 /// Scenarios that draw so many faults.
 pub const DRAWN: [(&str, usize); 2] = [("pairs", 2), ("triples", 3)];
 
+const RETURNS_AFTER_PURGE: &str = "only-copy-returns-after-purge";
+
 /// Combinations that have lost writes or stopped a cluster.
-const FIXED: [(&str, [Fault; 3]); 6] = [
+const FIXED: [(&str, [Fault; 3]); 7] = [
     ("emptied-beside-behind", [Emptied, Behind, Off]),
     ("two-reverted", [Reverted, Reverted, Spared]),
     ("bad-block-beside-off", [BadBlock, Off, Spared]),
     ("lost-current-beside-off", [LostCurrent, Off, Spared]),
     ("only-copy-returns-last", [Reverted, Behind, Off]),
+    (RETURNS_AFTER_PURGE, [Reverted, Behind, Off]),
     ("only-copy-is-damaged", [Reverted, Behind, LostCurrent]),
 ];
 
@@ -146,6 +149,9 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
             "a damaged member still leads"
         );
     }
+    if first && (scenario == RETURNS_AFTER_PURGE || world.random.random_bool(0.3)) {
+        purge_log(world);
+    }
     (0..3).for_each(|at| world.switch_on(at));
     let second = makes_progress(world);
     let lost_writes = second && kept(world) < KEPT;
@@ -196,6 +202,17 @@ fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     world.require_steady_progress(writer);
     world.pass(2_500);
     backups
+}
+
+/// Writes more than the log keeps, so that the members that are off need a copy of the state.
+fn purge_log(world: &mut World) {
+    for _ in 0..24 {
+        world.require("a large write is acknowledged", |world| {
+            let leader = world.leader();
+            leader.is_some_and(|at| world.put(at, "filler", 40_000).is_ok())
+        });
+    }
+    world.pass(1_000);
 }
 
 fn contents(directory: &Path) -> Vec<Vec<u8>> {
