@@ -41,10 +41,14 @@ struct Probed {
     /// A committed index that it has not applied, and since when that is known.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
+    /// The cluster's commit index at the last probe, if the member responded to it.
+    committed_before: Option<u64>,
+    /// It has applied all that was committed at the probe before the last.
+    keeps_up: bool,
 }
 
 impl Probed {
-    /// Whether it votes, and could send its state to another member.
+    /// Whether it votes, acknowledges new entries, and could send its state to another member.
     fn is_healthy(&self) -> bool {
         let report = &self.report;
         let is_repairing = report
@@ -52,6 +56,7 @@ impl Probed {
             .iter()
             .any(|repair| repair.finished_unix_seconds.is_none());
         self.responds
+            && self.keeps_up
             && !is_repairing
             && !report.damaged
             && !report.hash_mismatch
@@ -65,6 +70,8 @@ impl Probed {
         {
             self.durable = report.durable;
         }
+        let before = self.committed_before.replace(committed);
+        self.keeps_up = before.is_some_and(|before| report.applied >= before);
         self.lag_entries = committed.saturating_sub(report.applied);
         let still = self.lacks.filter(|(index, _)| report.applied < *index);
         self.lacks = (self.lag_entries > 0).then(|| still.unwrap_or((committed, Instant::now())));
@@ -129,7 +136,10 @@ impl Prober {
                     ..Probed::default()
                 }
             }
-            Err(_) => (member.responds, member.failed) = (false, Some(Instant::now())),
+            Err(_) => {
+                (member.responds, member.failed) = (false, Some(Instant::now()));
+                member.committed_before = None;
+            }
         }
         id
     }
@@ -277,6 +287,32 @@ impl Prober {
         Health {
             members: self.member_ids().into_iter().map(health).collect(),
             election_timeout: self.peers.election_timeout(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_healthy_only_while_it_keeps_up() {
+        let mut member = Probed {
+            responds: true,
+            ..Probed::default()
+        };
+        for (committed, applied, expected) in [
+            (10, 10, false),
+            (20, 15, true),
+            (30, 15, false),
+            (40, 30, true),
+        ] {
+            let report = Report {
+                applied,
+                ..Report::default()
+            };
+            member.update(report, committed);
+            assert_eq!(member.is_healthy(), expected, "{applied} of {committed}");
         }
     }
 }
