@@ -25,7 +25,7 @@ use super::reconfigure::Reconfigure;
 use super::relocation::check_move;
 use super::state_machine::{Applied, StateMachine};
 use super::submit::{Verdict, submit_here};
-use super::transfer::Incoming;
+use super::transfer::{Incoming, announced_bytes};
 use super::types::{MemberInfo, TypeConfig};
 use crate::command::Origin;
 use crate::disk::Disk;
@@ -182,8 +182,18 @@ impl PeerService {
 
     async fn receive_snapshot(&self, kind: Kind, body: Bytes) -> Reply {
         // A failure to build the state from the file would end the member.
-        let to_build = 2 * self.incoming.received_bytes().await;
+        let received = self.incoming.received_bytes().await;
+        let to_build = 2 * received;
         let has_space = match kind {
+            Kind::SnapshotBegin
+                if !self.disk.require_space(
+                    announced_bytes(&body)
+                        .saturating_mul(3)
+                        .saturating_sub(received),
+                ) =>
+            {
+                false
+            }
             Kind::SnapshotEnd => self.disk.require_space(to_build),
             _ if self.disk.status().is_low => {
                 self.disk.require_space(to_build + self.disk.enough().bytes);

@@ -46,8 +46,12 @@ pub async fn send(
         Err(Unverified::Peer(error)) => return Err(error),
         Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse::new(vote)),
     }
-    let id = Bytes::copy_from_slice(&source.id.to_le_bytes());
-    let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, id)?).await?;
+    let measured = source.clone();
+    let size = blocking(move || Ok(measured.size()?))
+        .await
+        .map_err(PeerError::Failed)?;
+    let begin = [source.id, size].map(u64::to_le_bytes).concat().into();
+    let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, begin)?).await?;
     let mut offset: u64 = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;
     tracing::info!(
         member = format_args!("{:x}", link.id),
@@ -171,6 +175,11 @@ impl Incoming {
         let response = response.map_err(|_| Error::Stopped)?;
         Ok(serde_json::to_vec(&response).expect("it is JSON").into())
     }
+}
+
+/// The size of the snapshot that a call of `SnapshotBegin` announces. A leader of version 0.4 announces none.
+pub fn announced_bytes(body: &[u8]) -> u64 {
+    take_u64(body, 8).unwrap_or(0)
 }
 
 fn take_u64(body: &[u8], at: usize) -> Result<u64, Error> {
