@@ -28,6 +28,8 @@ pub use inspect::{Inspection, inspect};
 pub use waiting::{Contact, await_leader};
 
 const HISTORY: &str = "repairs.json";
+/// The extension of the empty file that marks the old data of its name as diverged.
+const DIVERGED: &str = "diverged";
 
 static RESTART_WANTED: AtomicBool = AtomicBool::new(false);
 
@@ -69,6 +71,40 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
     }
 }
 
+/// Raises the alarm for all old data that is marked as diverged. The list may be lost, or version 0.4 may have rewritten it.
+fn restore_alarms(
+    directory: &Path,
+    pending: Option<&Path>,
+    repairs: &mut Vec<Repair>,
+) -> io::Result<()> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let file = entry?.path();
+        let old_data = file.with_extension("");
+        let is_pending = pending.is_some_and(|path| path.file_name() == old_data.file_name());
+        if file.extension().is_none_or(|end| end != DIVERGED) || !old_data.exists() || is_pending {
+            continue;
+        }
+        let old_data = Some(old_data);
+        match repairs
+            .iter_mut()
+            .find(|repair| repair.old_data == old_data)
+        {
+            Some(listed) => listed.diverged = true,
+            None => repairs.push(Repair {
+                finished_unix_seconds: Some(now()),
+                diverged: true,
+                old_data,
+                ..starting("the data had diverged")
+            }),
+        }
+    }
+    Ok(())
+}
+
 /// Where the old data is, if `data_dir` holds only what a repair has received so far.
 pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
     let marker = read_marker(data_dir).ok()??;
@@ -97,6 +133,10 @@ impl Repairs {
             let name = repair.old_data.as_deref().and_then(Path::file_name);
             repair.old_data = name.map(|name| directory.join(name));
         }
+        let pending = marker
+            .as_ref()
+            .and_then(|marker| marker.repair.old_data.as_deref());
+        restore_alarms(&directory, pending, &mut history.repairs)?;
         let is_void = marker
             .as_ref()
             .is_some_and(|marker| marker.member != member);
@@ -188,6 +228,18 @@ impl Repairs {
     fn move_to(&self, aside: &Path) -> io::Result<()> {
         fs::create_dir_all(aside)?;
         self.save_marker()?;
+        let is_diverged = self
+            .marker
+            .lock()
+            .as_ref()
+            .is_some_and(|marker| marker.repair.diverged);
+        let mark = aside.with_extension(DIVERGED);
+        if is_diverged {
+            File::create(mark)?;
+        } else if mark.exists() {
+            // It is left from deleted data with this number.
+            fs::remove_file(mark)?;
+        }
         self.data_dir.mark_joined()?;
         // With an identity, the old data is a data directory that can be opened.
         self.data_dir.write(

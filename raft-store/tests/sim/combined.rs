@@ -157,6 +157,14 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     let lost_writes = second && kept(world) < KEPT;
     if lost_writes && faults.iter().any(|fault| fault.keeps_the_writes()) {
         world.require("the lost writes raise an alarm", |world| has_alarm(world));
+        for at in 0..3 {
+            world.switch_off(at);
+            let _ = fs::remove_file(world.data(at).join("lost+found/repairs.json"));
+            world.switch_on(at);
+        }
+        world.require("the alarm outlasts the list of repairs", |world| {
+            has_alarm(world)
+        });
     }
     assert!(
         lost_writes || !has_alarm(world) || !second,
