@@ -77,7 +77,7 @@ async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, S
     let scan = Scan::new(caller.host.store(), &Vec::from_iter(scopes));
     scan.collect(|entry| {
         uids.contains(&entry.change.uid)
-            || has_cascade && (cascade::may_concern(entry) || reactions::is_of_helm_chart(entry))
+            || has_cascade && (cascade::may_concern(entry) || reactions::concerns_releases(entry))
             || helm_users.contains(&entry.change.user)
     })
     .await
@@ -98,7 +98,7 @@ impl<'a> Undo<'a> {
         let (mut changes, mut condemned) = (Vec::new(), Vec::new());
         for entry in &request.changes {
             let mut all = vec![entry];
-            all.extend(reactions::uninstallation(entry, &related));
+            all.extend(reactions::uninstallation(caller.host, entry, &related).await?);
             all.extend(reactions::uninstall_marks(caller.host, entry, &related).await?);
             if let Some(scale_down) = ScaleDown::of(caller.host, entry).await? {
                 all.extend(scale_down.deleted_claims(&related));
@@ -219,13 +219,17 @@ impl<'a> Undo<'a> {
         if failed.len() == self.request.changes.len() {
             return true;
         }
-        let taken = conflicts.values().filter(|one| one.goal == Goal::Restore);
-        let taken = HashSet::<_>::from_iter(taken.map(|one| one.name()));
+        // The newer objects that stay, such as a claim, may depend on those that would be replaced, such as its password.
+        let mut mixed = targets::namespaces_with_replacements(self.targets());
+        mixed.retain(|name| {
+            conflicts
+                .values()
+                .any(|one| one.entry.change.namespace == *name)
+        });
         for (target, step) in self.targets().zip(steps) {
-            if step.effect == Effect::Delete && taken.contains(&target.name()) {
+            if step.effect.writes() && mixed.contains(step.namespace.as_str()) {
                 step.effect = Effect::Conflict;
-                step.note =
-                    "it stays, because the earlier object of this name is left out".to_owned();
+                step.note = "its namespace has a conflict, and objects that were replaced; it is undone whole or not at all".to_owned();
             }
             let namespace = conflicts.get(target.entry.namespace_uid.as_str());
             let lacks_namespace = namespace.is_some_and(|one| one.goal == Goal::Restore);

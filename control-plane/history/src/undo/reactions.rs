@@ -26,16 +26,24 @@ pub(super) fn helm_user(change: &Change) -> Option<String> {
     })
 }
 
-/// Whether the entry can tell where the uninstallation of a release ends.
-pub(super) fn is_of_helm_chart(entry: &Entry) -> bool {
+fn is_of_helm_chart(entry: &Entry) -> bool {
     entry.change.group_resource() == HELM_CHARTS
 }
 
+/// Whether the entry can tell where the uninstallation of a release begins or ends.
+pub(super) fn concerns_releases(entry: &Entry) -> bool {
+    is_of_helm_chart(entry) || entry.change.name.starts_with(RELEASE_RECORD)
+}
+
 /// Helm's writes from the deletion of a HelmChart until the next HelmChart of that name. `related` is sorted.
-pub(super) fn uninstallation<'a>(deletion: &Entry, related: &'a [Entry]) -> Vec<&'a Entry> {
+pub(super) async fn uninstallation<'a>(
+    host: &dyn Host,
+    deletion: &Entry,
+    related: &'a [Entry],
+) -> Result<Vec<&'a Entry>, Status> {
     let chart = &deletion.change;
     let Some(user) = helm_user(chart) else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     let is_successor = |entry: &Entry| {
         let change = &entry.change;
@@ -44,7 +52,49 @@ pub(super) fn uninstallation<'a>(deletion: &Entry, related: &'a [Entry]) -> Vec<
     };
     let later = related.iter().filter(|entry| entry.change.id > chart.id);
     let later = later.take_while(|entry| !is_successor(entry));
-    later.filter(|entry| entry.change.user == user).collect()
+    let (mut writes, others): (Vec<_>, _) = later.partition(|entry| entry.change.user == user);
+    if let Some(states) = journal::states(host.store(), deletion).await? {
+        let namespace = match states.before.text(&["spec", "targetNamespace"]) {
+            "" => &chart.namespace,
+            target => target,
+        };
+        writes.extend(uninstalled_by_hand(host, namespace, &chart.name, others).await?);
+    }
+    Ok(writes)
+}
+
+/// The writes of a person's `helm uninstall`, which the HelmChart of a release with data waits for. `entries` are sorted.
+async fn uninstalled_by_hand<'a>(
+    host: &dyn Host,
+    namespace: &str,
+    release: &str,
+    mut entries: Vec<&'a Entry>,
+) -> Result<Vec<&'a Entry>, Status> {
+    let prefix = format!("{RELEASE_RECORD}{release}.v");
+    let is_record = |change: &Change| {
+        let revision = change.name.strip_prefix(&prefix);
+        change.namespace == namespace && revision.is_some_and(|text| text.parse::<u64>().is_ok())
+    };
+    let changes = entries.iter().map(|entry| &entry.change);
+    let mut deleted_records = changes.filter(|one| one.action == Action::Delete && is_record(one));
+    let Some(last) = deleted_records.next_back().cloned() else {
+        return Ok(Vec::new());
+    };
+    entries.retain(|entry| entry.change.id <= last.id && entry.change.user == last.user);
+    let mut writes = Vec::new();
+    for entry in entries {
+        let change = &entry.change;
+        if is_record(change) {
+            writes.push(entry);
+        } else if change.action == Action::Delete
+            && let Some(states) = journal::states(host.store(), entry).await?
+            && states.before.annotation("meta.helm.sh/release-name") == Some(release)
+            && states.before.annotation("meta.helm.sh/release-namespace") == Some(namespace)
+        {
+            writes.push(entry);
+        }
+    }
+    Ok(writes)
 }
 
 /// The updates with which Helm marked the record of a release as uninstalled before it deleted that record. `related` is sorted.

@@ -1,7 +1,7 @@
 //! How an undo brings one deleted object back.
 
 use api_client::{ClaimData, recover_claim};
-use api_machinery::{ObjectExt, ObjectMutExt, Reason, Status};
+use api_machinery::{ObjectExt, ObjectMutExt, Reason, SignedDuration, Status, Timestamp};
 use serde_json::{Value, json};
 
 use super::Undo;
@@ -15,6 +15,8 @@ use crate::record::TOKEN_ACCOUNT;
 use crate::states::content;
 
 pub(super) const OWNERS: &[&str] = &["metadata", "ownerReferences"];
+/// How long controllers may take to delete the pods of a workload that was deleted with its claim.
+const POD_DELETION_LAG: SignedDuration = SignedDuration::from_secs(10);
 /// What an object that is overwritten keeps of its own.
 const KEPT: [&[&str]; 7] = [
     &["metadata", "uid"],
@@ -87,10 +89,36 @@ impl Undo<'_> {
                     .await
             }
             None => self.restore(target, earlier).await?,
-            Some(current) if current.is_being_deleted() => waiting(&current),
+            Some(current) if current.is_being_deleted() => {
+                let mut decision = waiting(&current);
+                if self.caller.query.partial && self.is_held_by_pod(entry, &current) {
+                    decision.effect = Effect::Conflict;
+                }
+                decision
+            }
             Some(current) if is_back => link(current, self.living_owners(&earlier).await?),
             Some(current) => self.replace(target, earlier, &current),
         })
+    }
+
+    /// Whether the object is a claim whose deletion waits for a pod that nobody is deleting.
+    fn is_held_by_pod(&self, entry: &Entry, object: &Value) -> bool {
+        let change = &entry.change;
+        let is_user = |pod: &Value| {
+            let mut volumes = pod.list(&["spec", "volumes"]).iter();
+            !pod.is_being_deleted()
+                && volumes
+                    .any(|one| one.text(&["persistentVolumeClaim", "claimName"]) == object.name())
+        };
+        let pods = || {
+            self.caller
+                .host
+                .reader()
+                .list(PODS.0, PODS.1, Some(&change.namespace))
+        };
+        change.group_resource() == CLAIMS
+            && Timestamp::now().duration_since(change.time) > POD_DELETION_LAG
+            && pods().iter().any(|pod| is_user(pod))
     }
 
     /// Whether an earlier stage of this undo deletes the object.
@@ -274,6 +302,9 @@ impl Undo<'_> {
         let conflict = |note| Decision::new(Effect::Conflict, note);
         match entry.change.group_resource() {
             PODS => Decision::new(Effect::Skip, "a pod of this name exists"),
+            CLAIMS if self.caller.query.all => conflict(
+                "a newer claim has this name; scale its workload to 0, delete it, and run this command again",
+            ),
             CLAIMS => Decision::new(
                 Effect::Conflict,
                 format!(

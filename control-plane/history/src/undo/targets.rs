@@ -66,7 +66,7 @@ impl Target {
         }
     }
 
-    pub fn name(&self) -> [String; 4] {
+    fn name(&self) -> [String; 4] {
         let change = &self.entry.change;
         [
             &change.group,
@@ -141,6 +141,19 @@ fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
         is_root: *is_root,
         ..Target::new(goal, Entry::clone(entry), *cause)
     })
+}
+
+/// The namespaces in which the undo deletes an object to restore an earlier one of that name.
+pub(super) fn namespaces_with_replacements<'a>(
+    targets: impl Iterator<Item = &'a Target>,
+) -> HashSet<&'a str> {
+    let (created, others): (Vec<_>, Vec<_>) = targets.partition(|one| one.goal == Goal::Delete);
+    let names = HashSet::<_>::from_iter(created.into_iter().map(Target::name));
+    let restored = others.into_iter().filter(|one| one.goal == Goal::Restore);
+    let replaced = restored.filter(|one| names.contains(&one.name()));
+    replaced
+        .map(|one| one.entry.change.namespace.as_str())
+        .collect()
 }
 
 /// The order of an undo's writes.
