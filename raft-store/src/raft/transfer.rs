@@ -47,9 +47,9 @@ pub async fn send(
         Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse::new(vote)),
     }
     let measured = source.clone();
-    let size = blocking(move || Ok(measured.size()?))
-        .await
-        .map_err(PeerError::Failed)?;
+    let size = crate::threads::spawn_blocking(move || measured.size()).await;
+    let size = size.map_err(|_| PeerError::Failed(Error::Stopped))?;
+    let size = size.map_err(|error| PeerError::Failed(Error::Storage(error.to_string())))?;
     let begin = [source.id, size].map(u64::to_le_bytes).concat().into();
     let begun = timed(CHUNK_TIMEOUT, connection.start(Kind::SnapshotBegin, begin)?).await?;
     let mut offset: u64 = serde_json::from_slice(&begun).map_err(|_| PeerError::Broken)?;
