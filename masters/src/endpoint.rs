@@ -63,8 +63,7 @@ impl Extension for Masters {
             (&Method::DELETE, [member]) => {
                 let id = self.find(member).await?;
                 self.check_not_last(id)?;
-                let left = self.store.member_remove(id).await.map_err(status)?;
-                Ok(self.list(&left))
+                Ok(self.list(&self.remove(id).await?))
             }
             (&Method::POST, [member, "promote"]) => {
                 let id = self.find(member).await?;
@@ -228,6 +227,23 @@ impl Masters {
             members: peer_urls(members),
         };
         serde_json::to_value(response).map_err(Status::internal_error)
+    }
+
+    async fn remove(&self, id: u64) -> Result<Vec<Member>, Status> {
+        let error = match self.store.member_remove(id).await {
+            Ok(left) => return Ok(left),
+            Err(error) => error,
+        };
+        let members = self.members().await?;
+        match members.iter().find(|member| member.name.is_empty()) {
+            Some(joining) if error == Error::NotEnoughStarted => Err(refused(format!(
+                "the member at {} is still joining, and those that would be left are no majority without it; wait for it, or first \
+                 run `xebec member remove {:x}` and rejoin it afterwards",
+                joining.peer_urls.join(", "),
+                joining.id
+            ))),
+            _ => Err(status(error)),
+        }
     }
 
     /// Adds the member, or takes it as the one that was added before and was interrupted.

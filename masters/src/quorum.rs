@@ -64,7 +64,7 @@ fn explanation(
     if voters == 0 && !hears_leader {
         (
             "this master is joining, and no leader has reached it yet",
-            "open its peer port to the other masters; they remove it after five minutes",
+            "open its peer port to the other masters, and solve the problems that `xebec status` reports there",
         )
     } else if hears_leader {
         (
