@@ -69,6 +69,96 @@ fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
         .map(drop)
 }
 
+/// The UID and the replicas of each workload, the UID of each claim, and the number of pods that their controllers keep.
+fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
+    let list = get(kubectl, "-n shop statefulsets,persistentvolumeclaims,pods")?;
+    let items = list["items"].as_array().context("no items")?;
+    let shown = items.iter().map(|object| {
+        let (kind, metadata) = (&object["kind"], &object["metadata"]);
+        let uid = (kind != "Pod").then(|| &metadata["uid"]);
+        let details = json!([
+            uid,
+            object["spec"]["replicas"],
+            metadata["deletionTimestamp"]
+        ]);
+        format!("{kind} {} {details}", metadata["name"])
+    });
+    Ok(shown.collect())
+}
+
+/// Waits until the StatefulSet's controller and the garbage collector have followed a change.
+fn await_replicas(kubectl: &Kubectl, name: &str, replicas: usize) -> Result<()> {
+    until("pods and claims follow", || {
+        let found = kubectl.run(&format!("-n shop get pods,pvc -l set={name} -o name"))?;
+        ensure!(found.lines().count() == 2 * replicas, "{found}");
+        Ok(())
+    })
+}
+
+/// Its claims go with its pods.
+fn create_stateful_set(kubectl: &Kubectl, name: &str) -> Result<()> {
+    let labels = json!({"set": name});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "resources": {"requests": {"storage": "1Mi"}}});
+    let spec = json!({
+        "replicas": 3, "podManagementPolicy": "Parallel", "selector": {"matchLabels": labels},
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"},
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "db", "image": "db"}]}},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+    });
+    let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": spec});
+    kubectl.run_with("-n shop create -f -", &set.to_string())?;
+    await_replicas(kubectl, name, 3)
+}
+
+/// Scales StatefulSets down and deletes them, while an operator labels those that are left.
+#[test]
+fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
+    let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
+    let mut random = StdRng::seed_from_u64(seed);
+    let cluster = Cluster::control_plane()?;
+    let (kubectl, names) = (&cluster.kubectl()?, ["a", "b"]);
+    kubectl.run("create namespace shop")?;
+    names
+        .iter()
+        .try_for_each(|name| create_stateful_set(kubectl, name))?;
+    let before = workloads(kubectl)?;
+    for round in 0..3 {
+        let (since, mut replicas, mut labelled) = (Timestamp::now(), [3, 3], Vec::new());
+        for _ in 0..4 {
+            let at = random.random_range(0..names.len());
+            let set = format!("statefulset/{}", names[at]);
+            if replicas[at] == 0 {
+                continue;
+            } else if random.random_bool(0.3) {
+                kubectl.run(&format!("{OPERATOR} -n shop label {set} round{round}=seen"))?;
+                labelled.push(set);
+                continue;
+            }
+            replicas[at] = random.random_range(0..replicas[at]);
+            kubectl.run(&match replicas[at] {
+                0 => format!("-n shop delete {set}"),
+                left => format!("-n shop scale {set} --replicas={left}"),
+            })?;
+            await_replicas(kubectl, names[at], replicas[at])?;
+        }
+        let undo = format!("undo --since={since} --user=kubernetes-admin -n shop --yes");
+        let said = xebec(kubectl, &undo).with_context(|| format!("round {round}"))?;
+        until("all is as before", || {
+            let after = workloads(kubectl)?;
+            ensure!(
+                after == before,
+                "round {round}: {said}\nfound {after:#?}\nexpected {before:#?}"
+            );
+            Ok(())
+        })?;
+        for set in labelled {
+            let labels = &get(kubectl, &format!("-n shop {set}"))?["metadata"]["labels"];
+            ensure!(labels[format!("round{round}")] == "seen", "{labels}");
+        }
+    }
+    Ok(())
+}
+
 /// `HISTORY_SEED` chooses another run.
 #[test]
 fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
