@@ -182,8 +182,15 @@ fn a_manifest_installs_from_a_repository_and_no_claim_is_deleted() -> Result<()>
         "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}",
         "one two",
     )?;
+    let uids = "get configmap/shop pvc/one pvc/two -o jsonpath={..metadata.uid}";
+    let before = kubectl.run(uids)?;
     setup.sh("helm uninstall -n default shop")?;
-    prints(kubectl, "get helmcharts -A -o name", "")
+    prints(kubectl, "get helmcharts -A -o name", "")?;
+
+    let undo = ["undo", "--yes", "-n", "kube-system", "helmchart/shop"];
+    xebec(kubectl.kubeconfig(), &undo)?;
+    prints(kubectl, uids, &before)?;
+    setup.has_status("shop", "Deployed")
 }
 
 #[test]
