@@ -10,10 +10,37 @@ pub fn describe(error: &anyhow::Error) -> String {
         }
         parts.push(cause.to_string());
     }
-    parts.join(": ")
+    health::without_debug_text(&parts.join(": ")).into_owned()
 }
 
 /// Whether the API has denied the caller a permission.
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
     describe(error).contains("forbidden: User")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The errors are the client's own, so a version of it that words them otherwise fails here.
+    #[test]
+    fn no_form_of_an_error_of_the_client_shows_debug_text() {
+        let details =
+            json!({"name": "a", "causes": [{"reason": "FieldValueInvalid", "field": "x"}]});
+        for details in [json!(null), details] {
+            let status = json!({"status": "Failure", "code": 422, "reason": "Invalid", "message": "Node \"a\" (1) is {bad}", "details": details});
+            let error = || kube::Error::Api(serde_json::from_value(status.clone()).unwrap());
+            let words = "Node \"a\" (1) is {bad}: Invalid";
+            assert_eq!(health::describe(&error()), words);
+            assert_eq!(describe(&anyhow::anyhow!("{}", error())), words);
+            let chain = format!("{:#}", anyhow::Error::from(error()).context("sync"));
+            let line = |first: &str, second: &str| format!("a={first:?} b={second} c=1");
+            assert_eq!(
+                health::without_debug_text(&line(&chain, &error().to_string())),
+                line(&format!("sync: {words}"), words)
+            );
+        }
+    }
 }

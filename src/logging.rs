@@ -1,5 +1,7 @@
 //! Logs go to standard error; level and format are flags.
 
+use std::io::Write;
+
 use anyhow::{Context, Result};
 use tracing_subscriber::EnvFilter;
 
@@ -14,8 +16,9 @@ pub fn init(args: &LogArgs) -> Result<()> {
         "openraft=error,"
     };
     // kube logs every failed request, which its caller reports, and every unverified read of `cluster-info`, which is then
-    // checked against the hash of the CA.
-    let kube = "kube_client::client::tls=error,kube_client::client::builder=off,";
+    // checked against the hash of the CA. Its other warnings are debug output of errors that it also returns.
+    let kube =
+        "kube_client::client=error,kube_client::client::builder=off,kube_runtime::watcher=error,";
     let filter =
         EnvFilter::try_new(format!("{quiet}{kube}{}", args.log_level)).with_context(|| {
             format!(
@@ -27,7 +30,7 @@ pub fn init(args: &LogArgs) -> Result<()> {
         .with_env_filter(filter)
         // Reporting that the log cannot be written, as on a full disk, would panic.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(|| Stderr);
     match args.log_format {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
@@ -37,4 +40,19 @@ pub fn init(args: &LogArgs) -> Result<()> {
         tracing::warn!("{notice}");
     }
     Ok(())
+}
+
+/// Standard error, without the Kubernetes client's debug text. The subscriber writes each line with one call.
+struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
+        std::io::stderr().write_all(health::without_debug_text(&text).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        std::io::stderr().flush()
+    }
 }

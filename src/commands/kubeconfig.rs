@@ -79,7 +79,6 @@ async fn cluster_name(client: &Client) -> Result<String> {
     let found = Api::<Namespace>::all(client.clone())
         .get("kube-system")
         .await;
-    let found = found.map_err(|error| anyhow::anyhow!(health::describe(&error)));
     let found =
         found.context("cannot read the namespace kube-system; give the cluster a --name")?;
     let uid = found.metadata.uid.unwrap_or_default();

@@ -41,11 +41,13 @@ pub fn run(command: &mut Command, input: &str) -> Result<Output> {
         .wait_with_output()
         .with_context(|| format!("waiting for {name}"))?;
     drop(writer.join());
-    Ok(Output {
+    let output = Output {
         success: output.status.success(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
+    };
+    crate::debug_text::check_output(command, [&output.stdout, &output.stderr]);
+    Ok(output)
 }
 
 /// Looks for a part of a text; the error shows both.

@@ -6,6 +6,7 @@ mod background;
 mod certificates;
 mod cluster;
 mod command;
+mod debug_text;
 mod etcd;
 mod hosts;
 mod identity_provider;

@@ -83,6 +83,7 @@ impl Drop for Process {
         let _ = self.child.wait();
         // The runner shows what tests print only for those that failed.
         eprintln!("--- {} ends with ---\n{}", self.log.display(), self.tail());
+        crate::debug_text::check_log(&self.log);
     }
 }
 

@@ -1,11 +1,12 @@
 //! The named checks of one component, and what each one last reported.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+
+use crate::without_debug_text;
 
 /// All checks of a component. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -78,7 +79,7 @@ impl Check {
     pub fn fail_with_fix(&self, cause: impl fmt::Display, fix: impl fmt::Display) {
         self.set(Some(Problem {
             check: self.name.to_owned(),
-            cause: cause.to_string(),
+            cause: without_debug_text(&cause.to_string()).into_owned(),
             fix: fix.to_string(),
         }));
     }
@@ -87,7 +88,7 @@ impl Check {
     pub fn pending(&self, cause: impl fmt::Display) {
         let problem = Some(Problem {
             check: self.name.to_owned(),
-            cause: cause.to_string(),
+            cause: without_debug_text(&cause.to_string()).into_owned(),
             fix: self.fix.to_owned(),
         });
         self.health
@@ -124,18 +125,6 @@ impl Check {
             before != now
         });
     }
-}
-
-/// An error with its sources, as one line. A source that the text already holds is left out.
-pub fn describe(error: &dyn Error) -> String {
-    let sources = std::iter::successors(error.source(), |&error| error.source());
-    sources.fold(error.to_string(), |text, source| {
-        let source = source.to_string();
-        match text.contains(&source) {
-            true => text,
-            false => format!("{text}: {source}"),
-        }
-    })
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ mod check;
 mod clock;
 mod probe;
 mod supervise;
+mod wording;
 
-pub use check::{Check, Health, Problem, describe};
+pub use check::{Check, Health, Problem};
 pub use clock::ClockSteps;
+pub use wording::{describe, without_debug_text};

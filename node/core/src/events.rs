@@ -45,7 +45,8 @@ impl Recorder {
         Recorder(None)
     }
 
-    fn push(&self, occurrence: Occurrence) {
+    fn push(&self, mut occurrence: Occurrence) {
+        occurrence.message = health::without_debug_text(&occurrence.message).into_owned();
         if let Some(recorder) = &self.0 {
             recorder.record(occurrence);
         }

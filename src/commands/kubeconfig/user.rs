@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
@@ -118,11 +118,6 @@ async fn send(client: &Client, method: Method, path: &str, body: Option<Value>) 
         .uri(path)
         .header(CONTENT_TYPE, "application/json");
     let body = body.map(|body| body.to_string().into_bytes());
-    let response = client
-        .request(request.body(body.unwrap_or_default())?)
-        .await;
-    response.map_err(|error| match error {
-        kube::Error::Api(status) => anyhow!("{}", status.message),
-        error => anyhow!(health::describe(&error)),
-    })
+    let request = request.body(body.unwrap_or_default())?;
+    Ok(client.request(request).await?)
 }

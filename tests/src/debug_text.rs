@@ -1,0 +1,63 @@
+//! Fails a test in which Xebec has shown Rust's debug text, in its log or in a command's errors.
+//!
+//! If `XEBEC_DEBUG_TEXT` names a file, such lines are appended to it and no test fails.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+
+const LIST: &str = "XEBEC_DEBUG_TEXT";
+/// Each occurs only in the debug output of a type, and never in a sentence, a manifest or the words of a Go program.
+const PATTERNS: [&str; 12] = [
+    "ApiError: ",
+    "ServiceError: ",
+    "HyperError: ",
+    "Status { ",
+    "Os { code: ",
+    "Custom { kind: ",
+    "Error { kind: ",
+    "hyper::Error(",
+    "transport::Error(",
+    "MetadataMap { ",
+    "DnsName(\"",
+    ": Some(",
+];
+/// These lines are for developers, or worded by the Raft library.
+const EXEMPT: [&str; 5] = [" DEBUG ", " TRACE ", "\"DEBUG\"", "\"TRACE\"", "openraft"];
+
+/// Checks the log of a process, if it is one of Xebec.
+pub(crate) fn check_log(log: &Path) {
+    let text = std::fs::read(log).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    if text.contains("starting xebec") {
+        check(&text);
+    }
+}
+
+/// Checks what a command has printed, if it has run Xebec.
+pub(crate) fn check_output(command: &Command, outputs: [&str; 2]) {
+    let mut words = command.get_args().chain([command.get_program()]);
+    if words.any(|word| Path::new(word).ends_with("xebec")) {
+        outputs.into_iter().for_each(check);
+    }
+}
+
+fn check(text: &str) {
+    let has = |line: &str, parts: &[&str]| parts.iter().any(|part| line.contains(part));
+    let found = text
+        .lines()
+        .filter(|line| has(line, &PATTERNS) && !has(line, &EXEMPT));
+    let found = String::from_iter(found.flat_map(|line| [line, "\n"]));
+    if found.is_empty() || std::thread::panicking() {
+        return;
+    }
+    let Some(list) = std::env::var_os(LIST) else {
+        panic!("xebec has shown debug text:\n{found}");
+    };
+    let list = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(list);
+    let written = list.and_then(|mut list| list.write_all(found.as_bytes()));
+    written.expect("the list of debug texts can be written");
+}

@@ -1,0 +1,65 @@
+//! Failures that a new user meets, each with its message. The advice follows the cause, and no message has debug text.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use tests::{Cluster, free_port, token};
+
+use super::Workstation;
+
+const NEW_TOKEN: &str = "xebec token create";
+
+/// The command, the cause that it names, and its advice. Capitals stand for what the test knows only when it runs.
+#[rustfmt::skip]
+const FAILURES: [(&str, &str, &str); 14] = [
+    ("check agent --server NOBODY --token TOKEN", "Connection refused", "correct the URL"),
+    ("check agent --server http://127.0.0.1:6443 --token TOKEN", "not of the form https://HOST:6443", "correct the URL"),
+    ("check agent --server MASTER --token FOREIGN", "token:", "name a master of the token's cluster"),
+    ("check agent --server MASTER --token UNKNOWN", "token:", "xebec token create --role agent"),
+    ("check server --join MASTER --token TOKEN", "the token is for another role", "xebec token create --role server"),
+    ("check server --node-name rpi_1", "not a valid name for a Node", "--node-name"),
+    ("check server --private-registry twice.yaml", "line 2, column 1: this key is set twice", "correct the file"),
+    ("check server --datastore-endpoint x", "the datastore is embedded", "xebec import"),
+    ("status", "no cluster", "--kubeconfig"),
+    ("token list --kubeconfig tenant", "secrets is forbidden", "cannot list resource"),
+    ("kubeconfig --kubeconfig tenant", "is forbidden", "give the cluster a --name"),
+    ("kubeconfig --kubeconfig tenant --name a --user ann", "cannot issue a certificate", "cannot create resource"),
+    ("kubeconfig --kubeconfig admin --user ann --role veiw", "\"veiw\" not found", "--role"),
+    ("kubeconfig --kubeconfig admin --context edge", "has no context", "--context takes one of"),
+];
+
+#[test]
+fn each_failure_names_its_cause_and_the_advice_for_it() -> Result<()> {
+    let (cluster, station) = (Cluster::control_plane()?, Workstation::new()?);
+    let kubectl = cluster.kubectl()?;
+    let mut config: Value = serde_json::from_str(&kubectl.run("config view --raw -o json")?)?;
+    station.write("admin", config.to_string())?;
+    kubectl.run("create serviceaccount tenant")?;
+    config["users"][0]["user"] = json!({"token": kubectl.run("create token tenant")?.trim()});
+    station.write("tenant", config.to_string())?;
+    station.write("twice.yaml", "mirrors: {}\nmirrors: {}\n")?;
+
+    let token = token(kubectl.kubeconfig(), &["create"])?;
+    let (hash, secret) = token.trim().split_once("::").unwrap_or_default();
+    let master = config["clusters"][0]["cluster"]["server"].as_str();
+    let values = [
+        ("NOBODY", format!("https://127.0.0.1:{}", free_port()?)),
+        ("MASTER", master.unwrap_or_default().to_owned()),
+        ("TOKEN", token.trim().to_owned()),
+        ("FOREIGN", format!("K10{:064}::{secret}", 0)),
+        ("UNKNOWN", format!("{hash}::abcdef.0123456789abcdef")),
+    ];
+    for (command, cause, advice) in FAILURES {
+        let line = values
+            .iter()
+            .fold(command.to_owned(), |line, (name, value)| {
+                line.replace(name, value)
+            });
+        let printed = station.says(&line, cause)?;
+        let is_about_token = command.contains("FOREIGN") || advice.contains(NEW_TOKEN);
+        ensure!(
+            printed.contains(advice) && printed.contains(NEW_TOKEN) == is_about_token,
+            "xebec {command}: {printed}"
+        );
+    }
+    Ok(())
+}
