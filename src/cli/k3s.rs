@@ -2,10 +2,13 @@
 
 mod feature_gates;
 #[cfg(test)]
+mod frequent;
+#[cfg(test)]
 mod page;
 mod table;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -13,7 +16,7 @@ use std::ffi::{OsStr, OsString};
 use anyhow::{Result, bail, ensure};
 use clap::Command;
 
-use super::{boolean, subcommand};
+use super::{boolean, kubelet, subcommand};
 use crate::config_file::find;
 pub use table::long_name;
 use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
@@ -73,6 +76,17 @@ fn is_false(value: Option<&str>) -> bool {
     value.is_some_and(|value| matches!(boolean(value), Ok(false)))
 }
 
+/// The flag and its value for a `--kubelet-arg` that sets the node's name or address.
+fn identity(argument: &str) -> Option<(&'static str, &str)> {
+    let (name, value) = kubelet::split_argument(argument);
+    match (name.as_str(), value) {
+        (_, "" | "0.0.0.0" | "::") => None,
+        ("hostname-override", _) => Some(("node-name", value)),
+        ("node-ip", _) => Some(("node-ip", value)),
+        _ => None,
+    }
+}
+
 impl<'c> Translation<'c> {
     pub fn new(command: &'c Command, environment: &Environment) -> Self {
         let mut translation = Self {
@@ -90,7 +104,8 @@ impl<'c> Translation<'c> {
             .filter_map(|(name, value)| name.to_str().zip(value.to_str()));
         for (word, value) in variables.filter(|(name, _)| name.starts_with("K3S_") && is_set(name))
         {
-            let is_overridden = word.starts_with("K3S_TOKEN") && is_set("XEBEC_TOKEN");
+            let is_overridden = (word.starts_with("K3S_TOKEN") || word == "K3S_CLUSTER_SECRET")
+                && is_set("XEBEC_TOKEN");
             if let Some(name) = table::long_name(word).filter(|_| !is_overridden) {
                 translation.flag(Origin { word, file: None }, name, Some(value));
             }
@@ -139,15 +154,16 @@ impl<'c> Translation<'c> {
             (None, Some(flag)) => format!("there is no such setting; did you mean {flag}?"),
             (None, None) => "there is no such setting".to_owned(),
         };
-        let notice = format!("{origin} has no effect: {why}");
-        // Each item of a list is an argument of its own.
-        if !self.line.notices.contains(&notice) {
-            self.line.notices.push(notice);
-        }
+        self.no_effect(origin, why);
     }
 
     /// Fails with everything that must change.
-    pub fn finish(self) -> Result<Line> {
+    pub fn finish(mut self) -> Result<Line> {
+        // If there is only one, clap or the kubelet's settings report it, with more help.
+        let invalid = values::invalid(self.command, &self.line);
+        if self.errors.len() + invalid.len() > 1 {
+            self.errors.extend(invalid);
+        }
         let separator = if self.errors.len() > 1 {
             "change these settings:\n  "
         } else {
@@ -171,6 +187,10 @@ impl<'c> Translation<'c> {
                 let word = &format!("{} {item}", origin.word);
                 self.apply(FLAGS, Origin { word, ..origin }, name, Some(item));
             }
+        } else if let Some((flag, value)) =
+            value.filter(|_| name == "kubelet-arg").and_then(identity)
+        {
+            self.set(origin, flag, Some(value));
         } else if find(self.command, name).is_some() {
             self.set(origin, name, value);
         } else if !is_false(value)
@@ -191,11 +211,11 @@ impl<'c> Translation<'c> {
                     ("", _) => self.errors.push(format!("{origin}: expected NAME=VALUE")),
                     (name, value) => {
                         let word = &format!("{} {name}", origin.word);
-                        // `name+=value` adds to the values that k3s sets itself.
+                        // `name+=value` adds to the values that k3s sets itself, and Go's flags take `_` for `-`.
                         self.apply(
                             rows,
                             Origin { word, ..origin },
-                            name.trim_end_matches('+'),
+                            &name.trim_end_matches('+').replace('_', "-"),
                             value.or(Some("true")),
                         );
                     }
@@ -206,20 +226,41 @@ impl<'c> Translation<'c> {
                 Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
                 Err(error) => self.errors.push(format!("{origin}: {error}")),
             },
-            Some(Effect::FeatureGates) => {
-                let rejections = feature_gates::rejections(value.unwrap_or_default());
-                if rejections.is_empty() {
-                    let notice = format!("{origin} has no effect: these are the defaults");
-                    self.line.notices.push(notice);
+            Some(Effect::FeatureGates) => self.feature_gates(origin, value.unwrap_or_default()),
+            Some(Effect::RuntimeConfig) => {
+                let why = "the default APIs of Kubernetes are served, and no others";
+                let mut items = value.unwrap_or_default().split(',').map(split);
+                // Alpha versions are off in any case.
+                match items.any(|(api, is_on)| is_false(is_on) && !api.contains("alpha")) {
+                    true => self
+                        .errors
+                        .push(format!("{origin}: {why}; deny an API with RBAC")),
+                    false => self.no_effect(origin, why),
                 }
-                let errors = rejections.iter().map(|why| format!("{origin}: {why}"));
-                self.errors.extend(errors);
             }
-            Some(Effect::Needless(why)) => self
-                .line
-                .notices
-                .push(format!("{origin} has no effect: {why}")),
+            Some(Effect::Needless(why)) => self.no_effect(origin, why),
             Some(Effect::Refused(instead)) => self.errors.push(format!("{origin}: {instead}")),
+        }
+    }
+
+    fn feature_gates(&mut self, origin: Origin<'_>, list: &str) {
+        let rejections = feature_gates::rejections(list);
+        if rejections.is_empty() {
+            self.no_effect(origin, "these are the defaults");
+        }
+        for why in rejections {
+            match why.ends_the_start() {
+                true => self.errors.push(format!("{origin}: {why}")),
+                false => self.no_effect(origin, why),
+            }
+        }
+    }
+
+    fn no_effect(&mut self, origin: Origin<'_>, why: impl std::fmt::Display) {
+        let notice = format!("{origin} has no effect: {why}");
+        // Each item of a list is an argument of its own.
+        if !self.line.notices.contains(&notice) {
+            self.line.notices.push(notice);
         }
     }
 

@@ -45,8 +45,16 @@ enum Effect {
     Sets(OwnFlag, Access),
     /// Any value is accepted, and has no effect for this reason.
     Needless(&'static str),
-    /// These values are what Xebec does. Others are refused with this advice.
-    Only(&'static [&'static str], &'static str),
+    /// These values are what Xebec does. Others get this advice.
+    Only(&'static [&'static str], &'static str, Otherwise),
+}
+
+/// What another value than Xebec's own does to the start.
+#[derive(Debug, PartialEq, Eq)]
+enum Otherwise {
+    Warn,
+    /// To ignore it would be unsafe.
+    Refuse,
 }
 
 /// A flag of `xebec server` and `xebec agent`.
@@ -85,6 +93,21 @@ struct Given {
     text: String,
     /// Where, and by which name.
     source: String,
+}
+
+impl Given {
+    /// Why Xebec cannot follow this value, if it is of a setting that has only one.
+    fn unsupported(&self) -> Option<String> {
+        let Effect::Only(accepted, advice, _) = &self.row.effect else {
+            return None;
+        };
+        let text = self.text.trim();
+        let word = values::switch(text).map_or_else(|_| text.into(), |on| on.to_string());
+        let is_it = |one: &&str| one.eq_ignore_ascii_case(text) || **one == word;
+        let except = accepted.first().map(|one| format!(", except as {one}"));
+        (!text.is_empty() && !accepted.iter().any(is_it))
+            .then(|| format!("not supported{}: {advice}", except.unwrap_or_default()))
+    }
 }
 
 /// What is said at the start about a setting that changes nothing.
@@ -135,8 +158,7 @@ impl Settings {
         let (mut path, mut folder) = (flags.file.clone(), flags.folder.clone());
         let mut arguments = Vec::new();
         for argument in &flags.arguments {
-            let (name, text) = argument.split_once('=').unwrap_or((argument, "true"));
-            let name = name.trim().trim_start_matches('-').replace('_', "-");
+            let (name, text) = split_argument(argument);
             let source = format!("--kubelet-arg {name}");
             match name.as_str() {
                 "config" => _ = path.get_or_insert(absolute(text).context(source)?),
@@ -148,9 +170,12 @@ impl Settings {
         let mut given = file::read(path.as_deref(), folder.as_deref(), &mut settings.notices)?;
         given.extend(arguments);
         given.extend(flags.own.iter().cloned());
-        for one in &given {
-            settings.apply(one).with_context(|| one.source.clone())?;
-        }
+        let errors = given.iter().filter_map(|one| {
+            let error = settings.apply(one).err()?;
+            Some(format!("{}: {error:#}", one.source))
+        });
+        let errors = Vec::from_iter(errors);
+        ensure!(errors.is_empty(), errors.join("\n  "));
         settings.complete(|field| given.iter().any(|one| one.row.field == field))?;
         settings.validate()?;
         Ok(settings)
@@ -161,18 +186,11 @@ impl Settings {
         let notice = match &given.row.effect {
             Effect::Sets(_, access) => return (access.set)(self, text),
             Effect::Needless(why) => Notice::Warning(format!("{source} has no effect: {why}")),
-            Effect::Only(accepted, advice) => {
-                let word = values::switch(text).map_or_else(|_| text.into(), |on| on.to_string());
-                let is_it = |one: &&str| one.eq_ignore_ascii_case(text) || **one == word;
-                ensure!(
-                    text.is_empty() || accepted.iter().any(is_it),
-                    "not supported{}: {advice}",
-                    accepted
-                        .first()
-                        .map_or_else(String::new, |one| format!(", except as {one}"))
-                );
-                Notice::AlreadySo(format!("{source} is not needed: it is what Xebec does"))
-            }
+            Effect::Only(_, _, otherwise) => match given.unsupported() {
+                None => Notice::AlreadySo(format!("{source} is not needed: it is what Xebec does")),
+                Some(why) if *otherwise == Otherwise::Refuse => bail!(why),
+                Some(why) => Notice::Warning(format!("{source} has no effect: {why}")),
+            },
         };
         self.notices.push(notice);
         Ok(())
@@ -262,6 +280,23 @@ impl Settings {
         });
         fields.collect()
     }
+}
+
+/// The name and the value of a `--kubelet-arg`. Go's flags take `_` for `-`.
+pub fn split_argument(argument: &str) -> (String, &str) {
+    let (name, text) = argument.split_once('=').unwrap_or((argument, "true"));
+    (name.trim().trim_start_matches('-').replace('_', "-"), text)
+}
+
+/// Whether a `--kubelet-arg` is valid on its own. The files that it names are not read.
+pub fn check_argument(name: &str, text: &str) -> Result<()> {
+    let mut given = Vec::new();
+    if !matches!(name, "config" | "config-dir") {
+        add_argument(&mut given, name, text)?;
+    }
+    given
+        .iter()
+        .try_for_each(|one| Settings::default().apply(one))
 }
 
 /// As with the kubelet, a flag of pairs that is given again adds to them.

@@ -30,6 +30,9 @@ pub fn is_field_name(key: &str) -> bool {
 
 /// The part of a message that names a field.
 fn about_field(message: &str) -> Option<String> {
+    if message.contains("duplicate mapping key") {
+        return Some("this key is set twice; merge the two".to_owned());
+    }
     ["unknown field", "missing field"].iter().find_map(|what| {
         let (_, rest) = message.split_once(&format!("{what} `"))?;
         let (name, _) = rest.split_once('`')?;

@@ -1,4 +1,4 @@
-//! `feature-gates` of Kubernetes' components. Xebec behaves as the defaults say, so a list is accepted if it only repeats them.
+//! `feature-gates` of Kubernetes' components. Xebec behaves as the defaults say, and names each item of a list that differs.
 //!
 //! Upstream: `Set` in `component-base/featuregate/feature_gate.go`.
 
@@ -7,17 +7,24 @@ use crate::cli::boolean;
 /// Lines of `NAME=BOOL`. These are facts of Kubernetes (Apache-2.0), written by `scripts/generate-feature-gates.py`.
 const DEFAULTS: &str = include_str!("feature-gates.txt");
 
-/// Why an item of the list is refused.
+/// Why an item of the list cannot be followed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Rejection<'a> {
     #[error("expected NAME=true or NAME=false for {0}")]
     Malformed(&'a str),
-    #[error("{0} is not a feature gate of this version of Kubernetes; remove it")]
+    #[error("{0} is not a feature gate of this version of Kubernetes")]
     Unknown(&'a str),
-    #[error("{0} cannot be switched on; remove it")]
+    #[error("{0} cannot be switched on")]
     FixedOff(&'a str),
     #[error("{0} cannot be switched off; remove it")]
     FixedOn(&'a str),
+}
+
+impl Rejection<'_> {
+    /// A gate may be switched off for security. One that stays off only lacks its feature.
+    pub fn ends_the_start(&self) -> bool {
+        matches!(self, Self::Malformed(_) | Self::FixedOn(_))
+    }
 }
 
 /// The rejections for a list such as `ImageVolume=true,HPAScaleToZero=false`.
@@ -61,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_accepted_and_every_other_item_is_refused_by_name() {
+    fn defaults_are_accepted_and_every_other_item_is_named() {
         let defaults = "ImageVolume=true, kube:WatchList = True,HPAScaleToZero=false,AllAlpha=0,";
         assert_eq!(rejections(defaults), []);
         assert_eq!(

@@ -20,7 +20,10 @@ fn table(title: &str, rows: &[Row], dashes: &str) -> String {
             Effect::Component(_) => "translated as below".to_owned(),
             Effect::TokenFile => "the flag without `-file`, with the file's content".to_owned(),
             Effect::FeatureGates => {
-                "A gate with its default value is accepted. Any other is **refused** by name."
+                "No effect: gates keep their defaults. To switch one off is **refused**.".to_owned()
+            }
+            Effect::RuntimeConfig => {
+                "No effect: the default APIs are served. To switch one off is **refused**."
                     .to_owned()
             }
             Effect::Needless(why) => format!("No effect: {why}."),

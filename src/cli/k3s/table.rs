@@ -1,6 +1,8 @@
 //! What each word of k3s means here. The tables of docs/k3s.md are generated from it.
 
-use Effect::{Component, FeatureGates, Needless, Refused, Renamed, Same, Sets, TokenFile};
+use Effect::{
+    Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets, TokenFile,
+};
 
 #[derive(Clone, Copy)]
 pub enum Effect {
@@ -14,21 +16,24 @@ pub enum Effect {
     Component(&'static [Row]),
     /// Its value is a file that holds the value of the flag without `-file`.
     TokenFile,
-    /// Its value is a list of feature gates, which is accepted if each has its default.
+    /// Its value is a list of feature gates, which is accepted unless it switches one off.
     FeatureGates,
+    /// Its value is a list of API versions, which is accepted unless it switches one off.
+    RuntimeConfig,
     /// It is accepted, with this reason why it has no effect.
     Needless(&'static str),
-    /// It ends the start, with what to do instead.
+    /// To ignore it could be unsafe or lose data, so it ends the start, with what to do instead.
     Refused(&'static str),
 }
 
-/// Words, and their effect. A word is `name`, `name=value` or `prefix*`; `-x` and `K3S_…` stand for the row's first word. The first
+/// Words, and their effect. A word is `name`, `name=value`, `prefix*` or `*suffix`; `-x` and `K3S_…` stand for the row's first word. The first
 /// row that matches counts.
 pub type Row = (&'static str, Effect);
 
 const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it, or use `xebec witness` for a machine that only votes";
 const MASTERS_METRICS: &str = "the metrics are served at the API's --bind-address";
 const LOGGING: &str = "logs go to standard error, as detailed as --log-level says";
+const TUNING: &str = "Xebec does not need this tuning";
 const ENCRYPTED: &str = "Secrets are always encrypted, with AES-GCM";
 
 /// Flags of `k3s server` and `k3s agent`.
@@ -36,7 +41,7 @@ const ENCRYPTED: &str = "Secrets are always encrypted, with AES-GCM";
 pub const FLAGS: &[Row] = &[
     ("config -c K3S_CONFIG_FILE", Same),
     ("data-dir -d", Same),
-    ("token -t K3S_TOKEN", Same),
+    ("token -t K3S_TOKEN K3S_CLUSTER_SECRET", Same),
     ("token-file K3S_TOKEN_FILE", TokenFile),
     ("server -s K3S_URL", Renamed("join")),
     ("write-kubeconfig -o K3S_KUBECONFIG_OUTPUT", Same),
@@ -51,7 +56,9 @@ pub const FLAGS: &[Row] = &[
     ("disable=traefik", Needless("Traefik is installed only with --ingress-controller traefik")),
     ("disable=metrics-server", Needless("the metrics API is built in, and a metrics-server that you install replaces it")),
     ("disable=runtimes", Needless("only runtimes that a node has get a RuntimeClass, and yours are left alone")),
-    ("disable", Refused("choose from local-storage, servicelb and coredns; to leave out a manifest, remove its file or add FILE.skip")),
+    ("disable=gateway-api-crd", Needless("Xebec installs no CRDs of the Gateway API")),
+    ("disable", Needless("only local-storage, servicelb and coredns are built in; to leave out a manifest, remove its file or add FILE.skip")),
+    ("no-deploy", Needless("k3s no longer has it either; use --disable")),
     ("disable-cloud-controller kube-cloud-controller-manager-arg kube-cloud-controller-arg", Needless("there is no built-in cloud controller; for an external one set --cloud-provider external")),
     ("disable-helm-controller", Same),
     ("helm-job-image helm-controller-arg", Needless("the leading master runs the program helm itself, without a Job")),
@@ -64,12 +71,14 @@ pub const FLAGS: &[Row] = &[
 
     ("bind-address advertise-address tls-san cluster-cidr service-cidr service-node-port-range cluster-dns cluster-domain", Same),
     ("https-listen-port", Renamed("https-port")),
-    ("advertise-port supervisor-port apiserver-port apiserver-bind-address", Refused("the API has one listener; use --https-port and --bind-address")),
+    ("advertise-port supervisor-port apiserver-port", Needless("the API has one listener; use --https-port")),
+    ("apiserver-bind-address", Refused("the API has one listener; use --bind-address")),
     ("tls-san-security", Needless("the API's certificate never gets names from clients; add them with --tls-san")),
     ("flannel-backend=vxlan flannel-backend=none", Renamed("network-backend")),
     ("flannel-backend=host-gw", Sets("network-backend=routes")),
     ("flannel-backend=wireguard-native flannel-backend=wireguard", Sets("network-backend=wireguard")),
-    ("flannel-backend flannel-conf flannel-cni-conf", Refused("use --network-backend with auto, routes, vxlan or wireguard, or with none and your own CNI provider")),
+    ("flannel-cni-conf", Needless("Xebec writes the CNI configuration of its own pod network")),
+    ("flannel-backend flannel-conf", Refused("use --network-backend with auto, routes, vxlan or wireguard, or with none and your own CNI provider")),
     ("flannel-iface", Renamed("network-interface")),
     ("flannel-ipv6-masq", Needless("IPv6 traffic that leaves the cluster is always masqueraded")),
     ("flannel-external-ip", Needless("nodes use each other's --node-external-ip where they need it")),
@@ -92,21 +101,21 @@ pub const FLAGS: &[Row] = &[
     ("selinux K3S_SELINUX", Same),
     ("node-external-ip node-label node-taint kubelet-arg default-local-storage-path", Same),
     ("container-runtime-endpoint default-runtime snapshotter private-registry image-credential-provider-*", Same),
-    ("with-node-id", Refused("give each machine a --node-name of its own")),
-    ("node-internal-dns node-external-dns", Refused("nodes are reached by address; use --node-ip and --node-external-ip")),
+    ("with-node-id", Needless("the node has the host's name; if another has the same, give each a --node-name of its own")),
+    ("node-internal-dns node-external-dns", Needless("nodes are reached by address; use --node-ip and --node-external-ip")),
     ("protect-kernel-defaults", Needless("the agent sets the sysctls to the values that the kubelet expects")),
     ("prefer-bundled-bin", Needless("only the node archive brings programs; `xebec check` names those that are missing")),
     ("pause-image", Needless("the pause image is built in; a drop-in file of containerd can name another")),
     ("system-default-registry K3S_SYSTEM_DEFAULT_REGISTRY airgap-extra-registry", Needless("only --ingress-controller pulls an image; name a mirror in --private-registry")),
-    ("docker image-service-endpoint", Refused("remove it to use containerd, or name one CRI socket with --container-runtime-endpoint")),
+    ("docker image-service-endpoint", Needless("pods run in containerd, which does not see Docker's images; for another runtime, name its CRI socket with --container-runtime-endpoint")),
     ("embedded-registry", Needless("nodes do not share images; name a mirror in --private-registry")),
     ("disable-default-registry-endpoint", Refused("the registry itself is always tried after its mirrors; remove it, and block the registry in the firewall")),
-    ("nonroot-devices", Refused("set device_ownership_from_security_context in a drop-in file of containerd")),
+    ("nonroot-devices", Needless("set device_ownership_from_security_context in a drop-in file of containerd")),
     ("rootless", Refused("a node needs root; without root, run a master with --disable-agent")),
 
     ("debug K3S_DEBUG", Sets("log-level=debug")),
     ("v vmodule alsologtostderr", Needless(LOGGING)),
-    ("log -l", Refused("logs go to standard error; redirect that, or read the service's journal")),
+    ("log -l", Needless("logs go to standard error; redirect that, or read the service's journal")),
     ("enable-pprof", Needless("there is no Go profiler")),
 ];
 
@@ -128,7 +137,10 @@ const API_SERVER: &[Row] = &[
     ("request-timeout min-request-timeout", Needless("requests time out after 60 s")),
     ("event-ttl", Needless("Events are kept for an hour")),
     ("etcd-healthcheck-timeout etcd-readycheck-timeout etcd-compaction-interval", Needless("the datastore is embedded")),
-    ("runtime-config", Refused("the default APIs of Kubernetes 1.36 are served, and no others; remove it")),
+    ("runtime-config", RuntimeConfig),
+    ("goaway-chance max-connection-bytes-per-sec http2-max-streams-per-connection delete-collection-workers shutdown-* livez-grace-period", Needless(TUNING)),
+    ("kubelet-timeout lease-reuse-duration-seconds apiserver-count endpoint-reconciler-type storage-media-type etcd-count-metric-poll-period", Needless(TUNING)),
+    ("cloud-provider", Needless("the API has no cloud provider")),
 ];
 
 #[rustfmt::skip]
@@ -140,8 +152,9 @@ const CONTROLLER_MANAGER: &[Row] = &[
     ("bind-address", Needless(MASTERS_METRICS)),
     ("use-service-account-credentials=true", Needless("this is always on")),
     ("cloud-provider=external", Needless("the controllers have no cloud provider of their own")),
-    ("node-monitor-period concurrent-*", Needless("the controllers' periods and workers are fixed")),
-    ("pod-eviction-timeout", Refused("use --default-unreachable-toleration-seconds and --default-not-ready-toleration-seconds")),
+    ("node-monitor-period concurrent-* *-sync-period *-resync-period *-batch-period", Needless("the controllers' periods and workers are fixed")),
+    ("configure-cloud-routes flex-volume-plugin-dir", Needless("there are neither cloud routes nor FlexVolume plugins")),
+    ("pod-eviction-timeout", Needless("use --default-unreachable-toleration-seconds and --default-not-ready-toleration-seconds")),
 ];
 
 #[rustfmt::skip]
@@ -154,17 +167,19 @@ const SCHEDULER: &[Row] = &[
 #[rustfmt::skip]
 const PROXY: &[Row] = &[
     ("proxy-mode=nftables proxy-mode=iptables", Same),
-    ("proxy-mode ipvs-*", Refused("there is no IPVS mode; remove it to use nftables")),
+    ("proxy-mode ipvs-*", Needless("there is no IPVS mode; the proxy uses nftables")),
     ("metrics-bind-address=0.0.0.0", Sets("proxy-metrics-address=0.0.0.0:10249")),
     ("metrics-bind-address=127.0.0.1", Sets("proxy-metrics-address=127.0.0.1:10249")),
     ("metrics-bind-address", Renamed("proxy-metrics-address")),
-    ("healthz-bind-address", Refused("use --proxy-healthz-port")),
-    ("conntrack-*", Refused("set the sysctls net.netfilter.nf_conntrack_* on the host")),
+    ("*-sync-period oom-score-adj", Needless(TUNING)),
+    ("healthz-bind-address", Needless("use --proxy-healthz-port")),
+    ("conntrack-*", Needless("set the sysctls net.netfilter.nf_conntrack_* on the host")),
 ];
 
 #[rustfmt::skip]
 const ETCD: &[Row] = &[
     ("auto-compaction-* snapshot-count", Needless("the datastore compacts by itself")),
+    ("max-snapshots max-wals backend-* log-level *-apply-duration *-progress-notify-interval", Needless(TUNING)),
     ("listen-metrics-urls metrics", Needless("the API serves all metrics, the datastore's at /metrics?component=store")),
     ("quota-backend-bytes heartbeat-interval election-timeout", Same),
     ("experimental-initial-corrupt-check experimental-corrupt-check-time corrupt-check-time", Needless("masters compare their hashes at each start and every hour")),
@@ -173,8 +188,8 @@ const ETCD: &[Row] = &[
 /// What a component's own rows do not match.
 #[rustfmt::skip]
 pub const ANY_COMPONENT: &[Row] = &[
-    ("v vmodule", Needless(LOGGING)),
-    ("profiling", Needless("there is no Go profiler")),
+    ("v vmodule logging-format log-flush-frequency", Needless(LOGGING)),
+    ("profiling contention-profiling", Needless("there is no Go profiler")),
     ("leader-elect*", Needless("scheduler and controllers run on the datastore's leader")),
     ("kube-api-qps kube-api-burst", Needless("clients in the process have no rate limit of their own")),
     ("tls-cipher-suites tls-min-version=VersionTLS12", Needless("only TLS 1.2 and 1.3 with ECDHE and AES-GCM or ChaCha20-Poly1305 are offered")),
@@ -199,7 +214,9 @@ pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
     let matches = |word: &str| match (word.split_once('='), word.strip_suffix('*')) {
         (Some(pair), _) => pair == (name, value),
         (_, Some(prefix)) => name.starts_with(prefix),
-        _ => word == name,
+        _ => word
+            .strip_prefix('*')
+            .map_or(word == name, |suffix| name.ends_with(suffix)),
     };
     rows.iter()
         .find(|(words, _)| words.split(' ').any(matches))

@@ -32,6 +32,8 @@ fn lines_are_translated() {
         ("server --kube-apiserver-arg --oidc-required-claim=a=b --kube-apiserver-arg=profiling=false", "--oidc-required-claim=a=b", 1),
         ("server --kube-scheduler-arg config=f --kube-controller-arg bind-address=0.0.0.0", "--scheduler-config=f", 1),
         ("server --kube-scheduler-arg feature-gates=ImageVolume=true --kube-controller-arg allocate-node-cidrs=false", "--allocate-node-cidrs=false", 1),
+        ("agent -node-name=a -kubelet-arg node-ip=192.0.2.1 --kubelet-arg=--hostname_override=b", "--node-name=a --node-ip=192.0.2.1 --node-name=b", 0),
+        ("server --kube-apiserver-arg=--audit_log_maxage=3", "--audit-log-maxage=3", 0),
         ("agent --kubelet-arg --v=2 --node-name --self-fence", "--kubelet-arg=--v=2 --node-name --self-fence", 0),
     ];
     for (given, expect, notices) in cases {
@@ -49,8 +51,8 @@ fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
     let command = subcommand("agent");
     let mut translation = Translation::new(&command, &Environment::new());
     let keys = [
-        "--no-deploy=a",
-        "--no-deploy=b",
+        "--no-such-key=a",
+        "--no-such-key=b",
         "--node-nmae=s3cret",
         "--https-port=1",
         "--self-fence",
@@ -59,7 +61,7 @@ fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
     let line = translation.finish().unwrap();
     assert_eq!(line.arguments, ["--self-fence"]);
     let expected = [
-        "no-deploy in f has no effect: there is no such setting",
+        "no-such-key in f has no effect: there is no such setting",
         "node-nmae in f has no effect: there is no such setting; did you mean node-name?",
         "https-port in f has no effect: it is a setting of masters",
     ];
@@ -119,7 +121,7 @@ fn the_table_names_only_flags_that_exist_and_denies_none_that_do() {
                 rows.extend(*more);
                 continue;
             }
-            Effect::TokenFile | Effect::FeatureGates => continue,
+            Effect::TokenFile | Effect::FeatureGates | Effect::RuntimeConfig => continue,
         };
         named
             .into_iter()

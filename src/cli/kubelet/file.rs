@@ -41,16 +41,20 @@ pub(super) fn read(
         add_drop_ins(folder, &mut files, notices)
             .with_context(|| format!("cannot read the directory {}", folder.display()))?;
     }
-    read_all(&files)
+    let mut ignored = Vec::new();
+    let given = read_all(&files, &mut ignored)?;
+    notices.extend(ignored.into_iter().map(Notice::Warning));
+    Ok(given)
 }
 
-pub(super) fn read_all(files: &[PathBuf]) -> Result<Vec<Given>> {
+/// As with the kubelet, an unknown field is skipped. `ignored` gets a sentence for each.
+pub(super) fn read_all(files: &[PathBuf], ignored: &mut Vec<String>) -> Result<Vec<Given>> {
     let mut fields = Vec::new();
     for file in files {
         let text = text_file::read(file)
             .with_context(|| format!("cannot read the KubeletConfiguration {}", file.display()))?;
         let document = document(&text).with_context(|| format!("in {}", file.display()))?;
-        merge(&mut fields, "", document, file)?;
+        merge(&mut fields, "", document, file, ignored)?;
     }
     fields
         .iter()
@@ -130,6 +134,7 @@ fn merge(
     parent: &str,
     entries: Map<String, Value>,
     file: &Path,
+    ignored: &mut Vec<String>,
 ) -> Result<()> {
     for (key, mut value) in entries {
         let name = format!("{parent}{key}");
@@ -141,10 +146,12 @@ fn merge(
                     let group = row.field.split('.').next().unwrap_or_default();
                     [row.field, group]
                 });
-                return Err(unknown("field", &name, names).context(source()));
+                let why = unknown("field", &name, names);
+                ignored.push(format!("{} has no effect: {why}", source()));
+                continue;
             }
             match value {
-                Value::Object(entries) => merge(fields, &parent, entries, file)?,
+                Value::Object(entries) => merge(fields, &parent, entries, file, ignored)?,
                 Value::Null => {}
                 _ => bail!("{}: expected `field: value` lines", source()),
             }

@@ -86,7 +86,7 @@ impl Args for KubeletFlags {
                 .value_name("NAME=VALUE")
                 .action(ArgAction::Append)
                 .allow_hyphen_values(true)
-                .help("A flag of the kubelet, as for k3s. One that has no effect is logged; one that Xebec cannot follow is an error. May be repeated"),
+                .help("A flag of the kubelet, as for k3s. One that has no effect is logged; one that would be unsafe to ignore is an error. May be repeated"),
         ])
     }
 

@@ -150,7 +150,8 @@ fn errors_name_the_place_and_the_fix() {
         ("--kubelet-arg zzz", "--kubelet-arg zzz: the kubelet has no such flag; remove it"),
         ("--kubelet-arg maxPods=9", "its flag is max-pods"),
         ("--kubelet-arg max-pods=many", "--kubelet-arg max-pods: \"many\" is no whole number"),
-        ("--kubelet-arg anonymous-auth", "--kubelet-arg anonymous-auth: not supported, except as false"),
+        ("--kubelet-arg address=::1 --kubelet-arg max-pods=x", "with a firewall\n  --kubelet-arg max-pods: "),
+        ("--kubelet-arg enable-server=false", "--kubelet-arg enable-server: not supported, except as true"),
         ("--kubelet-arg hostname-override=a", "not supported: use --node-name"),
         ("--kubelet-arg config=k", "the path must be absolute"),
         ("--kubelet-config @/none", "cannot read the KubeletConfiguration @/none"),
@@ -167,12 +168,8 @@ fn errors_name_the_place_and_the_fix() {
     ];
     #[rustfmt::skip]
     let files = [
-        ("maxpods: 9", "maxpods in @/k: the kubelet has no such field; did you mean maxPods?"),
-        ("authentication: {anonymous: {enable: no}}", "did you mean authentication.anonymous.enabled?"),
         ("maxPods: [1]", "maxPods in @/k: expected one value"),
         ("imageMaximumGCAge: 7d", "imageMaximumGCAge in @/k: \"7d\" is no duration"),
-        ("topologyManagerPolicy: restricted", "not supported, except as none"),
-        ("reservedMemory: [{numaNode: 0}]", "reservedMemory in @/k: not supported"),
         ("registerWithTaints: [{key: a, efect: b}]", "efect is none of key, value, effect"),
         ("kind: Pod", "in @/k: kind is \"Pod\""),
         ("apiVersion: v1", "expected kubelet.config.k8s.io/v1beta1"),
@@ -183,6 +180,25 @@ fn errors_name_the_place_and_the_fix() {
     for (outcome, expected) in lines.into_iter().chain(files) {
         let message = outcome.expect_err(expected).to_string();
         assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn what_is_safe_to_ignore_gives_a_warning() {
+    #[rustfmt::skip]
+    let files = [
+        ("maxpods: 9", "has no effect: the kubelet has no such field; did you mean maxPods?"),
+        ("authentication: {anonymous: {enable: no}}", "did you mean authentication.anonymous.enabled?"),
+        ("topologyManagerPolicy: restricted", "not supported, except as none"),
+        ("reservedMemory: [{numaNode: 0}]", "has no effect: not supported"),
+    ];
+    for (text, expected) in files {
+        let notices =
+            of_file(&format!("{text}\nport: 1")).map(|settings| (settings.port, settings.notices));
+        assert!(
+            matches!(notices.unwrap(), (1, notices) if matches!(&notices[..], [Notice::Warning(line)] if line.contains(expected))),
+            "{text}"
+        );
     }
 }
 

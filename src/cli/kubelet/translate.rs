@@ -35,8 +35,14 @@ pub fn translate(
     }
     files.extend(drop_ins);
     let mut needless = Vec::new();
-    for given in file::read_all(&files)?.into_iter().chain(flags) {
+    let fields = file::read_all(&files, &mut into.notes)?;
+    for given in fields.into_iter().chain(flags) {
         let row = given.row;
+        // A node that already runs pods may depend on what a new one only warns of.
+        if let Some(why) = given.unsupported() {
+            into.unsupported.push(format!("{}: {why}", given.source));
+            continue;
+        }
         match (Settings::default().apply(&given), &row.effect) {
             (Err(error), _) => into
                 .unsupported

@@ -1,8 +1,8 @@
 //! The other fields and flags of the kubelet 1.36: why each is not needed, or what to do instead.
 //!
-//! One that only tunes how the kubelet works is accepted. One that asks for other behaviour or stricter security is refused.
+//! As k3s starts with them, so does Xebec, with a warning. Only one that would be unsafe to ignore is refused.
 
-use super::{Effect, Row, Syntax};
+use super::{Effect, Otherwise, Row, Syntax};
 
 const fn needless(field: &'static str, flag: &'static str, why: &'static str) -> Row {
     Row {
@@ -23,7 +23,20 @@ const fn only(
         field,
         flag,
         syntax: Syntax::Any,
-        effect: Effect::Only(accepted, advice),
+        effect: Effect::Only(accepted, advice, Otherwise::Warn),
+    }
+}
+
+/// As [`only`], but other values end the start.
+const fn strict(
+    field: &'static str,
+    flag: &'static str,
+    accepted: &'static [&'static str],
+    advice: &'static str,
+) -> Row {
+    Row {
+        effect: Effect::Only(accepted, advice, Otherwise::Refuse),
+        ..only(field, flag, accepted, advice)
     }
 }
 
@@ -56,14 +69,14 @@ const MANIFESTS: &str = "put the manifests into the directory of --pod-manifest-
 #[rustfmt::skip]
 pub(super) static ROWS: &[Row] = &[
     // The agent's API
-    only("enableServer", "enable-server", TRUE, "block the port with a firewall"),
-    only("address", "address", &["0.0.0.0", "::"], "the agent listens on all addresses; restrict the port with a firewall"),
+    strict("enableServer", "enable-server", TRUE, "block the port with a firewall"),
+    strict("address", "address", &["0.0.0.0", "::"], "the agent listens on all addresses; restrict the port with a firewall"),
     only("healthzBindAddress", "healthz-bind-address", &["127.0.0.1", "localhost"], "other machines get /healthz at the agent's TLS port"),
     only("authentication.anonymous.enabled", "anonymous-auth", FALSE, ACCESS),
     only("authentication.webhook.enabled", "authentication-token-webhook", TRUE, ACCESS),
     only("authorization.mode", "authorization-mode", &["Webhook"], ACCESS),
-    only("enableDebuggingHandlers", "enable-debugging-handlers", TRUE, "deny logs and exec with RBAC"),
-    only("tlsMinVersion", "tls-min-version", &["VersionTLS12", "VersionTLS11", "VersionTLS10"], "the agent serves TLS 1.2 and 1.3"),
+    strict("enableDebuggingHandlers", "enable-debugging-handlers", TRUE, "deny logs and exec with RBAC"),
+    strict("tlsMinVersion", "tls-min-version", &["VersionTLS12", "VersionTLS11", "VersionTLS10"], "the agent serves TLS 1.2 and 1.3"),
     needless("tlsCipherSuites", "tls-cipher-suites", "the agent offers only ECDHE with AES-GCM or ChaCha20-Poly1305"),
     needless("tlsCurvePreferences", "", "the agent's key exchange groups are fixed"),
     needless("authentication.webhook.cacheTTL", "authentication-token-webhook-cache-ttl", CACHES),
@@ -84,11 +97,11 @@ pub(super) static ROWS: &[Row] = &[
     only("tracing", "", &[], "the agent sends no traces; remove it"),
 
     // The node and its masters
-    only("registerNode", "register-node", TRUE, "the agent always registers, and adopts a Node that exists"),
-    only("", "hostname-override", &[], "use --node-name"),
+    strict("registerNode", "register-node", TRUE, "the agent always registers, and adopts a Node that exists"),
+    strict("", "hostname-override", &[], "use --node-name"),
     only("", "node-ip", &["0.0.0.0"], "use Xebec's --node-ip"),
     only("", "root-dir", &["/var/lib/kubelet"], "use --data-dir; /var/lib/kubelet leads there"),
-    only("runOnce", "runonce", FALSE, "remove it"),
+    strict("runOnce", "runonce", FALSE, "remove it"),
     only("enableControllerAttachDetach", "enable-controller-attach-detach", TRUE, "the masters attach volumes; remove it"),
     needless("", "kubeconfig", CREDENTIALS),
     needless("", "bootstrap-kubeconfig", CREDENTIALS),
@@ -125,7 +138,7 @@ pub(super) static ROWS: &[Row] = &[
     only("", "experimental-mounter-path", &[], "the agent mounts volumes itself; remove it"),
 
     // Resources of pods
-    only("cgroupRoot", "cgroup-root", &["/"], "pods' cgroups are below the root; remove it"),
+    strict("cgroupRoot", "cgroup-root", &["/"], "pods' cgroups are below the root; remove it"),
     only("cgroupsPerQOS", "cgroups-per-qos", TRUE, "pods always get cgroups; remove it"),
     only("cpuCFSQuotaPeriod", "cpu-cfs-quota-period", &["100ms"], "the period is fixed; remove it"),
     only("memoryManagerPolicy", "memory-manager-policy", NONE, NUMA),
@@ -139,7 +152,7 @@ pub(super) static ROWS: &[Row] = &[
     only("singleProcessOOMKill", "", FALSE, "the kernel and the runtime decide what an OOM kill ends; remove it"),
     only("podsPerCore", "pods-per-core", &["0"], "use --max-pods"),
     only("", "experimental-allocatable-ignore-eviction", FALSE, "lower --eviction-hard instead"),
-    only("userNamespaces.idsPerPod", "", &["65536"], "each pod gets 65536 ids; remove it"),
+    strict("userNamespaces.idsPerPod", "", &["65536"], "each pod gets 65536 ids; remove it"),
 
     // Pods and images
     only("staticPodURL", "manifest-url", &[], MANIFESTS),
@@ -153,7 +166,7 @@ pub(super) static ROWS: &[Row] = &[
     needless("", "maximum-dead-containers-per-container", DEAD),
     needless("runtimeRequestTimeout", "runtime-request-timeout", "calls may take two minutes, and pulls any time"),
     needless("imageServiceEndpoint", "image-service-endpoint", "images are managed through the container runtime's endpoint"),
-    only("preloadedImagesVerificationAllowlist", "", &[], "all pods may use preloaded images; remove it"),
+    strict("preloadedImagesVerificationAllowlist", "", &[], "all pods may use preloaded images; remove it"),
 
     // The network
     needless("clusterDNS", "cluster-dns", CLUSTER),

@@ -163,6 +163,10 @@ fn add_given(plan: &mut Plan, settings: &Settings, command: &clap::Command) -> R
             "server" if is_master => {}
             "token" | "token-file" if !is_master => {}
             name if value == "true" && settings.last(name) == Some("false") => {}
+            // A new node only warns of this. Here the pods would run twice, on the same volumes.
+            "docker" if value == "true" => plan.settings.unsupported.push(format!(
+                "docker in {SOURCE}: Xebec cannot take over containers of Docker; move k3s to containerd first"
+            )),
             name => plan.settings.add_k3s(command, SOURCE, name, value),
         }
     }

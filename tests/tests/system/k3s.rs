@@ -224,7 +224,7 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
     let folder = Folder::new(&[
         (
             "config.yaml",
-            "disable-etcd: true\nkube-apiserver-arg: [feature-gates=A=true]\nkube-proxy-arg: [proxy-mode=ipvs]",
+            "disable-etcd: true\nkube-apiserver-arg: [feature-gates=WatchList=false]\nnode-ip: x\nkubelet-arg: [max-pods=x]",
         ),
         ("data/server/cred/passwd", ""),
     ])?;
@@ -233,8 +233,8 @@ fn what_cannot_work_says_what_to_change() -> Result<()> {
         ("k3s server --datastore-endpoint='mysql://a:s3cret@tcp(127.0.0.1:1)/k3s'", &["--datastore-endpoint: ", "`xebec import`"]),
         ("k3s server --cluster-reset --cluster-reset-restore-path=snapshot", &["`xebec cluster restore FILE`"]),
         ("k3s server --cluster-init --disable-apiserver --disable-scheduler", &["--disable-apiserver: ", "--disable-scheduler: "]),
-        ("k3s check server --docker", &["--container-runtime-endpoint"]),
-        ("k3s server --config config.yaml", &["disable-etcd in config.yaml: ", "feature-gates in config.yaml: A is not", "no IPVS mode"]),
+        ("k3s check server --vpn-auth=joinKey=s3cret", &["--network-backend wireguard"]),
+        ("k3s server --config config.yaml", &["disable-etcd in config.yaml: ", "feature-gates in config.yaml: WatchList cannot", "node-ip (config.yaml): ", "kubelet-arg max-pods (config.yaml): "]),
         ("k3s server --https-listen-port 70000", &["--https-port was set by --https-listen-port"]),
         ("k3s etcd-snapshot save", &["use `xebec snapshot`"]),
         ("k3s server --disable-agent --bind-address 127.0.0.1", &["data is the data directory of k3s"]),

@@ -187,9 +187,9 @@ pub(super) struct Registries {
 /// What is wrong with a `registries.yaml`. Each text begins with the file's name.
 #[derive(Debug, Default)]
 pub struct RegistryFindings {
-    /// The file or one of its entries cannot be used.
+    /// The file cannot be used.
     pub errors: Vec<String>,
-    /// A key has no effect.
+    /// A key has no effect, or an entry cannot be used. As in k3s, the rest takes effect.
     pub warnings: Vec<String>,
 }
 
@@ -197,7 +197,10 @@ pub struct RegistryFindings {
 pub fn check_registries(named: Option<&Path>) -> RegistryFindings {
     let read = Registries::read(named, &Rewriter::default());
     let (errors, warnings) = match read {
-        Ok(registries) => (registries.problems, registries.warnings),
+        Ok(registries) => {
+            let problems = registries.problems.iter().map(ToString::to_string);
+            (Vec::new(), problems.chain(registries.warnings).collect())
+        }
         Err(error) => (vec![error], Vec::new()),
     };
     let in_file = |text: &dyn Display| format!("{}: {text}", file(named).display());

@@ -1,0 +1,109 @@
+//! The settings of k3s by how often users have them, and what each does to the start.
+//!
+//! The counts are of 37 public `config.yaml` files, with every setting that two or more of them have. Rows with a count of 1 are single
+//! settings that the tables must take care of. The values are our own.
+
+use clap::FromArgMatches;
+
+use super::{Environment, Translation};
+use crate::cli::kubelet::{self, KubeletFlags};
+use crate::cli::subcommand;
+use crate::config_file::Configuration;
+use Outcome::{Refused, Warns, Works};
+
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Works,
+    /// The start goes on, and says that the setting has no effect.
+    Warns,
+    Refused,
+}
+
+#[rustfmt::skip]
+const SETTINGS: &[(u8, &str, Outcome)] = &[
+    (19, "tls-san: [cluster.example, 192.0.2.1, 'fd00::1']", Works),
+    (18, "disable: [traefik]", Warns),
+    (14, "write-kubeconfig-mode: 644", Works),
+    (11, "disable: [servicelb]", Works),
+    (9, "disable: ['servicelb,local-storage']", Works),
+    (9, "secrets-encryption: true", Warns),
+    (8, "cluster-cidr: 10.42.0.0/16,fd00:42::/56", Works),
+    (7, "service-cidr: [10.43.0.0/16]", Works),
+    (6, "flannel-backend: none", Works),
+    (6, "node-label: tier=edge", Works),
+    (6, "cluster-init: true", Warns),
+    (5, "disable-network-policy: true", Works),
+    (5, "disable: metrics-server", Warns),
+    (4, "node-ip: [192.0.2.1, 'fd00::1']", Works),
+    (4, "selinux: true", Works),
+    (4, "kube-apiserver-arg: [--oidc-issuer-url=https://id.example, --oidc-client-id=a, --oidc-username-claim=email]", Works),
+    (3, "kube-apiserver-arg: ['oidc-username-prefix=a:', 'oidc-groups-prefix=a:', oidc-groups-claim=groups]", Works),
+    (3, "flannel-ipv6-masq: true", Warns),
+    (3, "disable-kube-proxy: true", Works),
+    (3, "write-kubeconfig-group: root", Works),
+    (2, "server: https://cluster.example:6443\ntoken: secret", Works),
+    (2, "node-name: one\nnode-external-ip: 192.0.2.1\nflannel-iface: vpn0", Works),
+    (2, "default-local-storage-path: /srv/volumes", Works),
+    (2, "disable-helm-controller: true", Works),
+    (2, "kube-apiserver-arg: [admission-control-config-file=/a.yaml, oidc-ca-file=/a.crt, enable-admission-plugins=NodeRestriction]", Works),
+    (2, "kubelet-arg: [config=/dev/null, eviction-hard=memory.available<6%, eviction-minimum-reclaim=memory.available=4%]", Works),
+    (2, "kubelet-arg: [--root-dir=/srv/kubelet]", Warns),
+    (2, "servicelb-namespace: lb", Warns),
+    (2, "prefer-bundled-bin: true", Warns),
+    (2, "disable-cloud-controller: true", Warns),
+    (2, "protect-kernel-defaults: true", Warns),
+    (1, "cluster-cidr-ipv6: 'fd00:42::/56'", Warns),
+    (1, "docker: true", Warns),
+    (1, "kube-apiserver-arg: [runtime-config=admissionregistration.k8s.io/v1beta1=true]", Warns),
+    (1, "kube-controller-manager-arg: [bind-address=0.0.0.0]", Warns),
+    // Without it, the traffic between nodes would not be encrypted.
+    (1, "vpn-auth: name=tailscale", Refused),
+];
+
+/// The border between a warning and an error is whether it is safe to ignore a setting.
+#[rustfmt::skip]
+const BORDER: &[(&str, Outcome)] = &[
+    ("disable: [gateway-api-crd, flannel]", Warns),
+    ("no-deploy: traefik\nwith-node-id: true", Warns),
+    ("kube-proxy-arg: [proxy-mode=ipvs, ipvs-scheduler=lc, conntrack-max-per-core=0, iptables-sync-period=1m]", Warns),
+    ("kube-apiserver-arg: [feature-gates=HPAScaleToZero=true]", Warns),
+    ("kube-apiserver-arg: [feature-gates=WatchList=false]", Refused),
+    ("kube-apiserver-arg: [runtime-config=batch/v1=false]", Refused),
+    ("kube-apiserver-arg: [tls-min-version=VersionTLS13]", Refused),
+    ("kubelet-arg: [topology-manager-policy=best-effort]", Warns),
+    ("kubelet-arg: [enable-debugging-handlers=false]", Refused),
+    ("datastore-endpoint: postgres://db.example/k3s", Refused),
+];
+
+fn outcome(text: &str) -> anyhow::Result<Outcome> {
+    let (file, command) = (tempfile::NamedTempFile::new()?, subcommand("server"));
+    std::fs::write(&file, text)?;
+    let mut translation = Translation::new(&command, &Environment::new());
+    for (source, flags) in Configuration::Alone(file.path()).flags(&command)? {
+        translation.add(
+            &Vec::from_iter(flags.into_iter().map(Into::into)),
+            Some(&source),
+        );
+    }
+    let line = translation.finish()?;
+    let matches = command
+        .no_binary_name(true)
+        .try_get_matches_from(line.arguments)?;
+    let kubelet = kubelet::Settings::resolve(&KubeletFlags::from_arg_matches(&matches)?)?;
+    let is_ignored = !line.notices.is_empty() || format!("{kubelet:?}").contains("has no effect");
+    Ok(if is_ignored { Warns } else { Works })
+}
+
+#[test]
+fn frequent_settings_start_and_only_unsafe_ones_are_refused() {
+    assert!(SETTINGS.is_sorted_by(|a, b| a.0 >= b.0));
+    let frequent = SETTINGS.iter().map(|(_, text, expected)| (text, expected));
+    for (text, expected) in frequent.chain(BORDER.iter().map(|(text, expected)| (text, expected))) {
+        let found = outcome(text);
+        assert_eq!(
+            found.as_ref().unwrap_or(&Refused),
+            expected,
+            "{text}: {found:?}"
+        );
+    }
+}
