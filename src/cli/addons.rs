@@ -8,6 +8,9 @@ pub struct AddonArgs {
     /// Ingress controller to install, on ports 80 and 443. It is removed when no master has this flag any more.
     #[arg(long, value_enum, value_name = "NAME", default_value_t = IngressController::None)]
     pub ingress_controller: IngressController,
+    /// Let that controller also serve the Gateway API, whose CRDs you install. Use the same value on all masters.
+    #[arg(long, requires = "ingress_controller")]
+    pub gateway_api: bool,
     /// Do not install the releases of HelmChart objects. Use the same value on all masters.
     #[arg(long)]
     pub disable_helm_controller: bool,
@@ -24,6 +27,13 @@ impl AddonArgs {
     pub fn manifests(&self) -> Vec<(&'static str, &'static str)> {
         match self.ingress_controller {
             IngressController::None => Vec::new(),
+            IngressController::Traefik if self.gateway_api => vec![
+                (
+                    "--ingress-controller",
+                    addons::TRAEFIK_WITH_GATEWAY.as_str(),
+                ),
+                ("--gateway-api", addons::TRAEFIK_GATEWAY),
+            ],
             IngressController::Traefik => vec![("--ingress-controller", addons::TRAEFIK)],
         }
     }

@@ -20,6 +20,7 @@ mod reconcile;
 mod rejection;
 mod removals;
 mod secrets;
+mod traefik;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -37,9 +38,7 @@ use tokio_util::sync::CancellationToken;
 pub use held::{HeldBack, held_back};
 pub use helm::HelmConfig;
 pub use secrets::TYPE as SECRET_TYPE;
-
-/// The manifest of `--ingress-controller traefik`.
-pub const TRAEFIK: &str = include_str!("../traefik.yaml");
+pub use traefik::{TRAEFIK, TRAEFIK_GATEWAY, TRAEFIK_WITH_GATEWAY};
 
 /// The names of the cluster's masters, also of those that are down.
 pub type Masters = BTreeSet<String>;

@@ -31,6 +31,12 @@ pub enum ObjectError {
     UnknownKind(String),
     #[error("this kind needs the program helm on every master, and no --disable-helm-controller")]
     HelmChart,
+    #[error(
+        "this kind needs the CRDs of the Gateway API: kubectl apply --server-side -f \
+         https://github.com/kubernetes-sigs/gateway-api/releases/download/{}/standard-install.yaml",
+        crate::traefik::GATEWAY_API_VERSION
+    )]
+    GatewayApi,
     /// The API's message may quote a value.
     #[error("it is invalid; `kubectl apply --server-side --dry-run=server` says why")]
     InvalidSecret,
@@ -268,6 +274,11 @@ impl Api {
         let id = &object.id;
         let resource = resource.ok_or_else(|| match (id.group.as_str(), id.kind.as_str()) {
             (crate::helm::GROUP, "HelmChart" | "HelmChartConfig") => ObjectError::HelmChart,
+            ("gateway.networking.k8s.io", "Gateway" | "GatewayClass" | "HTTPRoute")
+                if object.api_version.ends_with("/v1") =>
+            {
+                ObjectError::GatewayApi
+            }
             _ => ObjectError::UnknownKind(object.api_version.clone()),
         })?;
         Ok(resource.path(&mut object.id))
