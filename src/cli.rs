@@ -182,6 +182,12 @@ pub enum Command {
     Crictl(install::ClientArgs),
     /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },
+    /// Print the names that complete a command line. The completion scripts run this.
+    #[command(hide = true)]
+    Complete {
+        #[arg(last = true)]
+        words: Vec<String>,
+    },
     /// Print the version.
     Version,
     /// Write the man pages to a directory.

@@ -5,6 +5,7 @@ mod certificate;
 mod check;
 mod cluster;
 mod cluster_dns;
+mod completion;
 mod ctr;
 mod envtest;
 mod etcd_client;
@@ -87,7 +88,8 @@ pub fn run(cli: Cli) -> Result<()> {
             log_level,
             ..
         } => cluster_dns::run(&cluster_domain, log_level),
-        Command::Completion { shell } => manual::completion(shell),
+        Command::Completion { shell } => completion::script(shell),
+        Command::Complete { words } => runtime()?.block_on(completion::names(&words)),
         Command::Version => manual::version(),
         Command::Manual { folder } => manual::pages(&folder),
     }

@@ -1,19 +1,11 @@
-//! `xebec completion`, `xebec manual` and `xebec version`: the program's description of itself.
+//! `xebec manual` and `xebec version`: the program's description of itself.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use clap::CommandFactory;
-use clap_complete::Shell;
 
 use crate::cli::Cli;
-
-pub fn completion(shell: Shell) -> Result<()> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "xebec", &mut script);
-    print!("{}", String::from_utf8(script)?);
-    Ok(())
-}
 
 pub fn version() -> Result<()> {
     print!("{}", Cli::command().render_version());

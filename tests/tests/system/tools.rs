@@ -1,6 +1,8 @@
 //! The commands work when things are broken, and all find the cluster by one rule. Needs root.
 
+mod completion;
 mod failover;
+mod failures;
 mod kubeconfig;
 mod report;
 
