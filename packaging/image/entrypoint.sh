@@ -3,7 +3,9 @@
 # which reaps orphans.
 set -eu
 DATA=/var/lib/xebec
-K3S_IMAGES=/var/lib/rancher/k3s/agent/images
+K3S_DATA=/var/lib/rancher/k3s
+K3S_IMAGES=$K3S_DATA/agent/images
+K3S_CONFIG=/etc/rancher/k3s/config.yaml
 CGROUPS=/sys/fs/cgroup
 # By their paths, because this shell prefers its own applets.
 mount() { /opt/xebec/libexec/mount -n "$@"; }
@@ -78,7 +80,7 @@ link() {
 
 # Testcontainers for Python sets K3S_URL to the name that it also gives in --tls-san, and sets no token.
 has_own_url() {
-    [ -z "${XEBEC_TOKEN-}${K3S_TOKEN-}${K3S_TOKEN_FILE-}${K3S_CONFIG_FILE-}" ] || return 1
+    [ -z "${XEBEC_TOKEN-}${K3S_TOKEN-}${K3S_CLUSTER_SECRET-}${K3S_TOKEN_FILE-}${K3S_CONFIG_FILE-}" ] || return 1
     for argument; do case $argument in --token* | -t* | --config* | -c*) return 1 ;; esac; done
     for argument; do [ "${K3S_URL-}" != "https://${argument#--tls-san=}:6443" ] || return 0; done
     return 1
@@ -92,7 +94,8 @@ prepare_server() {
     fi
     export K3S_KUBECONFIG_OUTPUT="${K3S_KUBECONFIG_OUTPUT:-/etc/rancher/k3s/k3s.yaml}"
     export XEBEC_KUBECONFIG_SERVER="${XEBEC_KUBECONFIG_SERVER:-https://127.0.0.1:6443}"
-    link /var/lib/rancher/k3s/server/manifests $DATA/server/manifests
+    mkdir -p $K3S_DATA/server/manifests 2>/dev/null || true
+    link $K3S_DATA/server/manifests $DATA/server/manifests
     link $DATA/server/admin.kubeconfig /root/.kube/config
     for delay in $(yes 0.2 | head -n 50) $(yes 2 | head -n 300); do
         sleep "$delay"
@@ -102,6 +105,29 @@ prepare_server() {
     done &
 }
 
+# A compose file of k3s has its volume at k3s' path, and the image's own volume is then an anonymous one, which goes with the container.
+use_k3s_volume() {
+    grep -q " $K3S_DATA " /proc/mounts || return 0
+    # Data that is there already, or a volume that the user has named, comes first.
+    [ -z "$(ls -A $DATA)" ] || return 0
+    [ -d $K3S_DATA/xebec ] || grep -Eq "/[0-9a-f]{64}/_data $DATA " /proc/self/mountinfo || return 0
+    if [ -d $K3S_DATA/server/db ] && [ ! -d $K3S_DATA/xebec ]; then
+        echo "warning: $K3S_DATA holds a cluster of k3s, which is left alone: 'xebec import' takes one over" >&2
+    fi
+    # The replicas of a service share its volume. The lock lasts as long as the container.
+    if ! { (umask 077 && mkdir -p $K3S_DATA/xebec) && exec 9<$K3S_DATA/xebec && flock -n 9 && mount --bind $K3S_DATA/xebec $DATA; } 2>/dev/null; then
+        echo "warning: the volume at $K3S_DATA cannot hold this container's data: mount one at $DATA, or a new container starts empty" >&2
+        exec 9<&-
+        return
+    fi
+    # Compose gives each new container another host name, and local volumes belong to a node's name.
+    [ -s $DATA/host-name ] || hostname >$DATA/host-name
+    K3S_NODE_NAME=${K3S_NODE_NAME:-$(cat $DATA/host-name)}
+    export K3S_NODE_NAME
+}
+
+[ "${1-}" = --in-cgroup-namespace ] || use_k3s_volume
+[ ! -f $K3S_CONFIG ] || export K3S_CONFIG_FILE="${K3S_CONFIG_FILE:-$K3S_CONFIG}"
 # k3s' compose file gives its agents no command, only K3S_URL. A master that has joined stays one.
 if [ $# = 0 ]; then
     if [ -n "${K3S_URL-}" ] && [ ! -d $DATA/server/store ]; then set -- agent; else set -- server; fi
@@ -114,7 +140,4 @@ elif [ "${1-}" = server ] || [ "${1-}" = agent ]; then
     echo "warning: this container is not privileged, so it cannot run pods: add --privileged, or run 'server --disable-agent'" >&2
 fi
 [ "${1-}" != server ] || prepare_server "$@"
-if grep -q " /var/lib/rancher/k3s " /proc/mounts; then
-    echo "warning: the volume at /var/lib/rancher/k3s does not hold Xebec's data: mount one at $DATA, or a new container starts empty" >&2
-fi
 exec tini -s -- xebec "$@"

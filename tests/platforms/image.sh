@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# image.sh testcontainers|compose|timing...: the image under podman, as testcontainers' k3s module runs it, or as three masters.
+# image.sh testcontainers|compose|k3s_compose|timing...: the image under podman, as testcontainers' k3s module runs it, as three masters,
+# or from a compose file of k3s.
 # `timing` measures the start of a cluster, and asserts no limit.
 # shellcheck source=common.sh
 . "$(dirname "$0")/common.sh"
@@ -73,6 +74,32 @@ with_compose() {
     podman start --all
     eventually all_are_healthy
     kubectl get configmap without-the-leader
+    eventually example_responds
+    podman rm --force --all
+}
+
+k3s_compose() {
+    IMAGE=$image PYTHONPATH=$TOOLS/podman-compose \
+        python3 -m podman_compose --in-pod false --project-name k3s --file tests/platforms/k3s-compose.yaml "$@" >/dev/null
+}
+ready_nodes_are() { [ "$(kubectl get nodes | grep -c ' Ready')" = "$1" ]; }
+
+with_k3s_compose() {
+    local node
+    step "A compose file of k3s gives one master and two agents"
+    k3s_compose up --detach --scale agent=2
+    eventually ready_nodes_are 3
+    [ "$(podman exec k3s_server_1 xebec member list | grep -cE 'leader|voter')" = 1 ] || fail "an agent has become a master"
+    kubectl apply -f packaging/examples/hello.yaml
+    eventually example_responds
+
+    step "New containers find the cluster in the volume at k3s' path"
+    node=$(podman exec k3s_server_1 hostname)
+    podman rm --force --all
+    k3s_compose up --detach --scale agent=2
+    eventually kubectl get deployment hello
+    eventually podman exec k3s_server_1 xebec status --check node
+    eventually prints "^$node +Ready +control-plane" kubectl get nodes --selector node-role.kubernetes.io/control-plane
     eventually example_responds
     podman rm --force --all
 }

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 . scripts/tools.sh
 . tests/platforms/setup.sh
 
-install_packages podman python3-pip iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps
+install_packages podman netavark aardvark-dns python3-pip iptables busybox-static mmdebstrap debian-archive-keyring curl openssl procps
 
 # Debian 12's podman-compose cannot give containers fixed addresses.
 [ -d "$TOOLS/podman-compose" ] || python3 -m pip install --quiet --no-compile --target "$TOOLS/podman-compose" podman-compose==1.6.0
@@ -28,6 +28,6 @@ fi
 status=0
 scripts/sandbox.sh tests/platforms/archive.sh busybox || status=1
 scripts/sandbox.sh tests/platforms/archive.sh openrc || status=1
-scripts/sandbox.sh tests/platforms/image.sh testcontainers compose || status=1
+scripts/sandbox.sh tests/platforms/image.sh testcontainers compose k3s_compose || status=1
 [ "$(uname -m)" != x86_64 ] || VM_SCENARIOS=image tests/vm/test.sh || status=1
 exit $status
