@@ -16,13 +16,16 @@ deb() {
 
 depends='containerd (>= 1.6) | containerd.io, runc | containerd.io'
 depends+=', containernetworking-plugins, nftables, e2fsprogs, mount, ca-certificates'
+. packaging/extras.sh
 cp -al "$root" "$work/deb"
+cp -al "$extras/usr" "$work/deb"
 mv "$work/deb/usr/lib" "$work/deb/lib"
 mv "$work"/deb/usr/share/zsh/{site-functions,vendor-completions}
 cat NOTICE LICENSE >"$work/deb/usr/share/doc/xebec/copyright"
 install -D -t "$work/deb/DEBIAN" packaging/deb/*
 deb "$work/deb" xebec "$OUT" <<FIELDS
 Depends: $depends
+Replaces: xebec-example
 Recommends: wireguard-tools
 Suggests: openssh-client, xfsprogs, nfs-common, slirp4netns
 Description: $summary

@@ -18,12 +18,7 @@ from_bundle() {
         fail "$(tail -n 20 "$work/log")"
 }
 
-set -- xebec xebec-example wireguard-tools
-for client in kubectl helm crictl; do
-    if ! command -v "$client" >/dev/null && grep -q "^Package: xebec-$client" "$work/packages/Packages"; then
-        set -- "$@" "xebec-$client"
-    fi
-done
+set -- xebec wireguard-tools
 had_containerd=$(command -v containerd || true)
 echo "Installing $*"
 from_bundle update

@@ -16,11 +16,9 @@ programs=(
     libexec/cni/{bridge,host-local,loopback,portmap,bandwidth,tuning}
     libexec/fallback/{nft,wg,unshare,busybox,tini}
 )
-if [ "${CONDA-}" != no ] && command -v micromamba >/dev/null; then
+if has_conda; then
     # This runc replaces Debian's 1.1, which is no longer maintained upstream.
-    micromamba create --yes --quiet --no-deps --prefix "$work/conda" --platform "linux-${ARCH#x86_}" --channel conda-forge \
-        kubernetes-helm=4 kubernetes-client runc >/dev/null ||
-        fail "cannot get helm, kubectl and runc for $ARCH from conda-forge; CONDA=no builds the archive without them"
+    from_conda "$work/conda" kubernetes-helm=4 kubernetes-client runc
     programs+=(libexec/fallback/helm bin/kubectl)
 else
     echo "warning: without micromamba, or with CONDA=no, the node archive and the image have no helm, no kubectl, and an older runc" >&2
@@ -28,5 +26,7 @@ fi
 
 cp -al "$root"/usr/{bin,share} "$node"
 python3 packaging/programs.py "$debs" "$work/conda" "$node" "$OUT/xebec-node-$version-$ARCH.cdx.json" "${programs[@]}"
+# Neither Debian nor conda-forge has crictl. Its makers link it statically.
+[ -z "${CRICTL-}" ] || install "$CRICTL" "$node/libexec/fallback/crictl"
 ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$node/libexec/fallback/busybox scripts/build-example-image.sh "$node/share/xebec/images/xebec-example.tar"
 pack "$work/node/opt" xebec | gzip "-${LEVEL}n" >"$OUT/xebec-node-$version-$ARCH.tgz"

@@ -5,9 +5,9 @@
 #   PGO=yes         profile-guided: trains a build under load first, and leaves the profile beside the packages
 #   PGO=FILE        profile-guided by such a profile
 #   BINARY=FILE     packs that binary, and compiles nothing
-#   KUBECTL=FILE    goes into the bundle [default: the one on the PATH, unless ARCH is another]; so do HELM and CRICTL
+#   KUBECTL=FILE    goes into deb, rpm and bundle [default: the one on the PATH, or conda-forge's]; so do HELM and CRICTL
 #   FORMATS=…       some of "deb rpm bundle node image"; the bundle needs the deb, and the image needs the node archive
-#   CONDA=no        takes nothing from conda-forge for the node archive
+#   CONDA=no        takes nothing from conda-forge
 #   LEVEL=1         compresses sooner
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -41,6 +41,12 @@ download() {
     "${apt[@]}" update >/dev/null
     "${apt[@]}" satisfy --download-only --no-install-recommends "$2" >/dev/null
     rmdir "$1/partial"
+}
+has_conda() { [ "${CONDA-}" != no ] && command -v micromamba >/dev/null; }
+# from_conda FOLDER PACKAGE...: unpacks conda-forge's packages for $ARCH.
+from_conda() {
+    micromamba create --yes --quiet --no-deps --prefix "$1" --platform "linux-${ARCH#x86_}" --channel conda-forge "${@:2}" >/dev/null ||
+        fail "cannot get ${*:2} for $ARCH from conda-forge; CONDA=no builds without"
 }
 
 case $ARCH in

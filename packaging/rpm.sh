@@ -1,4 +1,5 @@
 # A step of package.sh: the package for Fedora and its relatives.
+. packaging/extras.sh
 cat >"$work/xebec.spec" <<SPEC
 Name: xebec
 Version: $version
@@ -13,7 +14,7 @@ Recommends: wireguard-tools
 $description
 
 %install
-cp -al "\$PACKAGE_ROOT/usr" %{buildroot}
+cp -al "\$PACKAGE_ROOT/usr" "\$PACKAGE_EXTRAS/usr" %{buildroot}
 
 %post
 $(cat packaging/deb/postinst)
@@ -28,6 +29,7 @@ $(cat packaging/deb/postinst)
 %files
 /usr/bin/xebec
 /usr/lib/systemd/system/*
+/usr/libexec/xebec
 /usr/share/bash-completion/completions/*
 /usr/share/doc/xebec
 /usr/share/fish/vendor_completions.d/*
@@ -35,7 +37,8 @@ $(cat packaging/deb/postinst)
 /usr/share/xebec
 /usr/share/zsh/site-functions/*
 SPEC
-PACKAGE_ROOT=$root rpmbuild --quiet -bb --target "$ARCH" "$work/xebec.spec" --define "_topdir $work/rpm" --define "_dbpath $work/rpm/db" \
+PACKAGE_ROOT=$root PACKAGE_EXTRAS=$extras rpmbuild --quiet -bb --target "$ARCH" "$work/xebec.spec" \
+    --define "_topdir $work/rpm" --define "_dbpath $work/rpm/db" \
     --define '_buildhost xebec' --define 'use_source_date_epoch_as_buildtime 1' --define 'clamp_mtime_to_source_date_epoch 1' \
     --define "_binary_payload w$LEVEL.gzdio" --define '_build_id_links none' --define '__os_install_post %{nil}' >/dev/null
 mv "$work"/rpm/RPMS/*/*.rpm "$OUT"

@@ -53,6 +53,18 @@ impl Packages {
                 contains(&files, file)?;
             }
         }
+        for list in [
+            "dpkg-deb --contents *.deb",
+            "rpm --query --list --package *.rpm",
+        ] {
+            let files = self.shell(list)?;
+            contains(&files, "/usr/libexec/xebec/kubectl")?;
+            contains(&files, "/usr/share/xebec/images/xebec-example.tar")?;
+            ensure!(
+                !files.contains("bin/kubectl"),
+                "it would conflict with another kubectl"
+            );
+        }
         let sbom: Value = serde_json::from_str(&self.shell("cat xebec-[0-9]*.cdx.json")?)?;
         let has = |name| {
             sbom["components"]

@@ -90,6 +90,7 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
     install_again(&mut reader, first)?;
     // The node has the archive in place of the package.
     node.give(&packages.file("*.tar.gz")?)?;
+    node.run("install -D -t /var/lib/xebec/agent/images /usr/share/xebec/images/*")?;
     node.run("dpkg --purge --force-depends xebec")?;
     reader.follow(node, INSTALL, "The archive")?;
     let wrong = format!(
@@ -113,7 +114,6 @@ fn fresh_machines_become_a_cluster_change_its_version_and_are_fresh_again() -> R
 
     node.run("xebec uninstall --purge")?;
     rpm::is_installed_upgraded_and_erased(&packages, node)?;
-    node.run("dpkg --purge xebec-example xebec-kubectl xebec-helm xebec-crictl")?;
     contains(
         &reader.follow(second, README, "Remove")?,
         "has left its cluster",
