@@ -4,15 +4,18 @@ mod transport;
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::path::Path as Key;
-use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{
+    Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider,
+};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
@@ -151,9 +154,18 @@ impl Bucket {
                 .contains(char::is_control),
             "--etcd-s3-access-key and --etcd-s3-session-token must each be on one line"
         );
-        let mut builder = AmazonS3Builder::new()
+        let credential = || AwsCredential {
+            key_id: access_key.to_owned(),
+            secret_key: secret_key.to_owned(),
+            token: token.map(str::to_owned),
+        };
+        let connector = transport::Connector {
+            credential: Arc::new(credential()),
+            region: options.region.clone(),
+        };
+        let builder = AmazonS3Builder::new()
             .with_client_options(client_options(options, &url)?)
-            .with_http_connector(transport::Connector)
+            .with_http_connector(connector)
             .with_retry(RetryConfig {
                 max_retries: RETRIES,
                 ..RetryConfig::default()
@@ -165,11 +177,7 @@ impl Bucket {
             .with_virtual_hosted_style_request(true)
             // Not every storage has it.
             .with_disable_bulk_delete(true)
-            .with_access_key_id(access_key)
-            .with_secret_access_key(secret_key);
-        if let Some(token) = token {
-            builder = builder.with_token(token);
-        }
+            .with_credentials(Arc::new(StaticCredentialProvider::new(credential())));
         Ok(Self {
             client: builder.build().map_err(brief).context("--etcd-s3")?,
             name: name.to_owned(),
@@ -322,6 +330,7 @@ mod tests {
             let request = String::from_utf8_lossy(&request);
             let (status, body) = match number {
                 _ if request.starts_with("GET") => (200, listing),
+                _ if !request.contains("SignedHeaders=content-md5;") => (403, ""),
                 0 => (400, "<Error><Code>RequestTimeout</Code></Error>"),
                 _ if request.contains("content-md5: XUFAKrxLKna5cZ2REBfFkg==") => (200, ""),
                 _ => (400, "<Error><Code>InvalidRequest</Code></Error>"),

@@ -1,44 +1,67 @@
 //! The HTTP client below the S3 library. It adds the rules of Amazon's API that the library leaves out.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt;
 use md5::{Digest, Md5};
 use object_store::ClientOptions;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
-    ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService, ReqwestConnector,
 };
 
 /// Amazon's code for an upload that has stalled. It comes with the status 400, and is to be retried.
 const REQUEST_TIMEOUT: &str = "<Code>RequestTimeout</Code>";
 
-#[derive(Debug)]
-pub(super) struct Connector;
+#[derive(Clone, Debug)]
+pub(super) struct Connector {
+    pub credential: Arc<AwsCredential>,
+    pub region: String,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport(
-            ReqwestConnector::default().connect(options)?,
-        )))
+        Ok(HttpClient::new(Transport {
+            client: ReqwestConnector::default().connect(options)?,
+            account: self.clone(),
+        }))
     }
 }
 
 #[derive(Debug)]
-struct Transport(HttpClient);
+struct Transport {
+    client: HttpClient,
+    account: Connector,
+}
+
+impl Transport {
+    /// A bucket with Object Lock requires a checksum. Unlike the newer ones, every storage accepts `Content-MD5`. Amazon rejects
+    /// that header unless the signature covers it, so the request is signed again.
+    async fn add_checksum(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let checksum = content_md5(request.body().clone()).await?;
+        let headers = request.headers_mut();
+        headers.insert("content-md5", checksum);
+        let sha256 = headers.get("x-amz-content-sha256");
+        let sha256 = sha256.and_then(|digits| hex::decode(digits).ok());
+        AwsAuthorizer::new(&self.account.credential, "s3", &self.account.region)
+            .try_authorize(request, sha256.as_deref())
+            .map_err(|error| HttpError::new(HttpErrorKind::Request, error))
+    }
+}
 
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if request.method() == Method::PUT {
-            // A bucket with Object Lock requires a checksum. Unlike the newer ones, every storage accepts this one.
-            let checksum = content_md5(request.body().clone()).await?;
-            request.headers_mut().insert("content-md5", checksum);
+            self.add_checksum(&mut request).await?;
         }
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let lists_folders = parameters.any(|parameter| parameter.starts_with("delimiter="));
-        let response = self.0.execute(request).await?;
+        let response = self.client.execute(request).await?;
         if response.status() != StatusCode::BAD_REQUEST && !lists_folders {
             return Ok(response);
         }
