@@ -72,17 +72,10 @@ fn read_marker(data_dir: &DataDir) -> io::Result<Option<Marker>> {
 }
 
 /// Raises the alarm for all old data that is marked as diverged. The list may be lost, or version 0.4 may have rewritten it.
-fn restore_alarms(
-    directory: &Path,
-    pending: Option<&Path>,
-    repairs: &mut Vec<Repair>,
-) -> io::Result<()> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let file = entry?.path();
+fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Repair>) {
+    // The folder may be the file system's own, which only root can read.
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let file = entry.path();
         let old_data = file.with_extension("");
         let is_pending = pending.is_some_and(|path| path.file_name() == old_data.file_name());
         if file.extension().is_none_or(|end| end != DIVERGED) || !old_data.exists() || is_pending {
@@ -102,7 +95,6 @@ fn restore_alarms(
             }),
         }
     }
-    Ok(())
 }
 
 /// Where the old data is, if `data_dir` holds only what a repair has received so far.
@@ -136,7 +128,7 @@ impl Repairs {
         let pending = marker
             .as_ref()
             .and_then(|marker| marker.repair.old_data.as_deref());
-        restore_alarms(&directory, pending, &mut history.repairs)?;
+        restore_alarms(&directory, pending, &mut history.repairs);
         let is_void = marker
             .as_ref()
             .is_some_and(|marker| marker.member != member);

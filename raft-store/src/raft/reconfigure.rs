@@ -46,9 +46,10 @@ impl Reconfigure {
         let _turn = self.turn().await;
         self.end_joint(raft).await?;
         let (mut membership, mut facts) = self.look(raft)?;
-        // A removal must not count on a voter that a new leader only presumes to be up.
+        // A removal must not count on a voter that has just died, or that a new leader only presumes to be up.
+        let begun = Instant::now();
         while matches!(change, Change::Remove { .. })
-            && has_unheard_voter(raft, &membership, &facts)
+            && has_unheard_voter(raft, &membership, &facts, begun)
         {
             tokio::time::sleep(self.election_timeout / 20).await;
             (membership, facts) = self.look(raft)?;
@@ -141,18 +142,16 @@ impl Reconfigure {
     }
 }
 
-/// Whether a voter counts as active only because the leader still gives it time to respond.
-fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts) -> bool {
+/// Whether a voter still counts as active, although it has acknowledged no heartbeat from after `since`.
+fn has_unheard_voter(raft: &Raft, membership: &Membership, facts: &Facts, since: Instant) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let is_unheard = |id: &u64| {
-        matches!(
-            metrics.heartbeat.as_ref().and_then(|all| all.get(id)),
-            Some(None)
-        )
+    let is_heard = |id: &u64| {
+        let at = metrics.heartbeat.as_ref().and_then(|all| *all.get(id)?);
+        at.is_some_and(|at| openraft::Instant::elapsed(&*at) < since.elapsed())
     };
     let mut others = membership.voter_ids().filter(|id| *id != facts.leader);
-    others.any(|id| facts.active.contains(&id) && is_unheard(&id))
+    others.any(|id| facts.active.contains(&id) && !is_heard(&id))
 }
 
 /// Waits until Raft's metrics show the members that are committed now. Raft applies and responds first, and reports afterwards.
