@@ -71,6 +71,7 @@ fn write_list(differences: &[Difference], file: &Path) -> Result<()> {
             ),
         }
     }
+    items.sort_by_key(order_of_creation);
     forget_uids(&mut items);
     let count = items.len();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
@@ -80,6 +81,21 @@ fn write_list(differences: &[Difference], file: &Path) -> Result<()> {
         file.display()
     );
     Ok(())
+}
+
+/// Objects come after what contains them, and workloads after their claims, which controllers would replace with empty ones.
+fn order_of_creation(object: &Value) -> usize {
+    const FIRST: [&str; 7] = [
+        "Namespace",
+        "CustomResourceDefinition",
+        "PersistentVolume",
+        "PersistentVolumeClaim",
+        "ServiceAccount",
+        "Secret",
+        "ConfigMap",
+    ];
+    let position = FIRST.iter().position(|kind| *kind == object.kind());
+    position.unwrap_or(FIRST.len())
 }
 
 /// Prepares objects to be created again, with new UIDs. A reference to an old UID would have the garbage collector delete a
@@ -115,6 +131,18 @@ fn forget_uids(objects: &mut [Value]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claims_are_exported_after_their_namespace_and_before_their_workloads() {
+        let kinds = [
+            "Namespace",
+            "PersistentVolume",
+            "PersistentVolumeClaim",
+            "StatefulSet",
+        ];
+        let places = kinds.map(|kind| order_of_creation(&json!({"kind": kind})));
+        assert!(places.is_sorted_by(|one, next| one < next), "{places:?}");
+    }
 
     #[test]
     fn exported_objects_refer_to_no_uid_that_changes() {
