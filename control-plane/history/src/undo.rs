@@ -35,7 +35,8 @@ const CONCURRENT: usize = 16;
 const CONFLICT_RETRIES: usize = 5;
 /// The garbage collector counts as done when it has deleted nothing of a cascade for this long.
 const SETTLING: SignedDuration = SignedDuration::from_secs(1);
-/// Admission rejects a pod with this text until the controller has made the ServiceAccount. Upstream's rejection has no reason of its own.
+/// Admission's rejections have no reasons of their own, as in Kubernetes, so only their texts tell these two from others.
+const EXCEEDED_QUOTA: &str = "exceeded quota";
 const MISSING_ACCOUNT: &str = "error looking up service account";
 
 /// One request.
@@ -205,6 +206,9 @@ impl<'a> Undo<'a> {
 
     /// Returns whether the conflicts block the undo. A partial undo also leaves out what was deleted with an object that conflicts.
     fn resolve_conflicts(&self, steps: &mut [Step]) -> bool {
+        if self.caller.query.partial {
+            self.leave_out_mixed_namespaces(steps);
+        }
         let conflicts = self.targets().zip(&*steps);
         let conflicts = conflicts.filter(|(_, step)| step.effect == Effect::Conflict);
         let conflicts = HashMap::<_, _>::from_iter(
@@ -219,18 +223,7 @@ impl<'a> Undo<'a> {
         if failed.len() == self.request.changes.len() {
             return true;
         }
-        // The newer objects that stay, such as a claim, may depend on those that would be replaced, such as its password.
-        let mut mixed = targets::namespaces_with_replacements(self.targets());
-        mixed.retain(|name| {
-            conflicts
-                .values()
-                .any(|one| one.entry.change.namespace == *name)
-        });
         for (target, step) in self.targets().zip(steps) {
-            if step.effect.writes() && mixed.contains(step.namespace.as_str()) {
-                step.effect = Effect::Conflict;
-                step.note = "its namespace has a conflict, and objects that were replaced; it is undone whole or not at all".to_owned();
-            }
             let namespace = conflicts.get(target.entry.namespace_uid.as_str());
             let lacks_namespace = namespace.is_some_and(|one| one.goal == Goal::Restore);
             if step.effect.writes() && (lacks_namespace || failed.contains(&target.cause.id)) {
@@ -239,6 +232,20 @@ impl<'a> Undo<'a> {
             }
         }
         false
+    }
+
+    /// The newer objects that stay, such as a claim, may depend on those that would be replaced, such as its password.
+    fn leave_out_mixed_namespaces(&self, steps: &mut [Step]) {
+        let mut mixed = targets::namespaces_with_replacements(self.targets());
+        let conflicts = steps.iter().filter(|step| step.effect == Effect::Conflict);
+        let with_conflicts = HashSet::<_>::from_iter(conflicts.map(|step| step.namespace.clone()));
+        mixed.retain(|name| with_conflicts.contains(*name));
+        for step in steps {
+            if step.effect.writes() && mixed.contains(step.namespace.as_str()) {
+                step.effect = Effect::Conflict;
+                step.note = "it is left out with its namespace, which has both a conflict and objects that were replaced".to_owned();
+            }
+        }
     }
 
     fn is_settling(&self) -> bool {

@@ -57,6 +57,12 @@ pub async fn run(args: UndoArgs) -> Result<()> {
         .filter(|step| step.effect.writes())
         .count();
     if writes == 0 && plan.waits_for().is_none() {
+        ensure!(
+            plan.steps
+                .iter()
+                .all(|step| step.effect != Effect::Conflict),
+            "nothing was changed, because of the conflicts above"
+        );
         output::print("There is nothing to undo.");
     }
     if writes == 0 || args.dry_run {

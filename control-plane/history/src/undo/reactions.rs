@@ -75,9 +75,17 @@ async fn uninstalled_by_hand<'a>(
         let revision = change.name.strip_prefix(&prefix);
         change.namespace == namespace && revision.is_some_and(|text| text.parse::<u64>().is_ok())
     };
-    let changes = entries.iter().map(|entry| &entry.change);
-    let mut deleted_records = changes.filter(|one| one.action == Action::Delete && is_record(one));
-    let Some(last) = deleted_records.next_back().cloned() else {
+    let records = entries
+        .iter()
+        .map(|entry| &entry.change)
+        .filter(|one| is_record(one));
+    // A new record begins an upgrade or a new installation.
+    let records = records.take_while(|one| one.action != Action::Create);
+    let Some(last) = records
+        .filter(|one| one.action == Action::Delete)
+        .last()
+        .cloned()
+    else {
         return Ok(Vec::new());
     };
     entries.retain(|entry| entry.change.id <= last.id && entry.change.user == last.user);

@@ -4,10 +4,10 @@ use api_client::{ClaimData, recover_claim};
 use api_machinery::{ObjectExt, ObjectMutExt, Reason, SignedDuration, Status, Timestamp};
 use serde_json::{Value, json};
 
-use super::Undo;
 use super::decision::Decision;
 use super::kinds::{self, ACCOUNTS, PODS, SERVICES};
 use super::targets::{Goal, Target};
+use super::{EXCEEDED_QUOTA, MISSING_ACCOUNT, Undo};
 use crate::api::{Action, Effect};
 use crate::caller::namespace_uid;
 use crate::journal::{self, CLAIMS, CRDS, Entry, NAMESPACES, SECRETS, VOLUMES};
@@ -136,14 +136,7 @@ impl Undo<'_> {
         trial.marks.is_dry_run = true;
         match trial.send(self.caller, entry, target.cause.id).await {
             Ok(()) => restore,
-            Err(status) if status.reason == Reason::AlreadyExists => restore,
-            // The newer Service may still hold its addresses and ports.
-            Err(status)
-                if status.reason == Reason::Invalid
-                    && entry.change.group_resource() == SERVICES =>
-            {
-                restore
-            }
+            Err(status) if is_cleared_by_undo(&status) => restore,
             Err(status) => Decision::new(
                 Effect::Conflict,
                 format!(
@@ -335,6 +328,20 @@ impl Undo<'_> {
             _ => conflict("a newer object has this name; --overwrite replaces it"),
         }
     }
+}
+
+/// Whether a dry run was rejected for something that the undo itself changes first: the newer object holds the name, an address, a
+/// port or a part of a quota, or a ServiceAccount is not back yet.
+fn is_cleared_by_undo(rejection: &Status) -> bool {
+    let causes = rejection.details.iter().flat_map(|details| &details.causes);
+    let mut fields = causes.map(|cause| &cause.field);
+    rejection.reason == Reason::AlreadyExists
+        || fields.any(|field| {
+            field.starts_with("spec.clusterIP") || field.to_lowercase().ends_with("nodeport")
+        })
+        || [EXCEEDED_QUOTA, MISSING_ACCOUNT]
+            .iter()
+            .any(|text| rejection.message.contains(text))
 }
 
 /// Sets or removes a field.

@@ -420,8 +420,7 @@ fn a_replacement_stays_if_the_earlier_object_would_be_rejected() -> Result<()> {
 
     let undo = format!("undo --since={since} -n shop pods --yes");
     fails(kubectl, &undo, "violates PodSecurity")?;
-    // Whatever it reports, it must not delete the pod.
-    let _ = xebec(kubectl, &format!("{undo} --partial"));
+    fails(kubectl, &format!("{undo} --partial"), "nothing was changed")?;
     ensure!(uid()? == replacement);
 
     kubectl.run(&format!("label namespace shop {policy}-"))?;
