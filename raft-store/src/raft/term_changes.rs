@@ -18,12 +18,13 @@ impl TermChanges {
         let Some(raw) = view.get(Family::Meta, ROW)? else {
             return Ok(Self::default());
         };
-        let decode = |pair| {
-            let mut reader = Reader::new(pair);
-            Ok(log_id(reader.u64()?, reader.u64()?))
-        };
-        let ids: Result<_, _> = raw.chunks(16).map(decode).collect();
-        ids.map(Self).map_err(EngineError::damaged(Family::Meta))
+        let (mut reader, mut ids) = (Reader::new(raw), Vec::new());
+        let damaged = || EngineError::damaged(Family::Meta);
+        while !reader.is_empty() {
+            let term = reader.u64().map_err(damaged())?;
+            ids.push(log_id(term, reader.u64().map_err(damaged())?));
+        }
+        Ok(Self(ids))
     }
 
     /// Records `entry` and the entry before it, if their terms differ.
