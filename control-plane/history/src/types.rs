@@ -33,14 +33,15 @@ impl Type {
     pub fn resolve(word: &str, kinds: &[Arc<Kind>]) -> Self {
         let (name, suffix) = word.split_once('.').unwrap_or((word, ""));
         let stored = || kinds.iter().filter(|kind| kind.is_stored());
-        let is_name = |one: &String| one.eq_ignore_ascii_case(name);
+        let is_name = |one: &str| one.eq_ignore_ascii_case(name);
         let ranked = stored().filter_map(|kind| {
             let is_full = [&kind.plural, &kind.singular, &kind.kind]
                 .into_iter()
-                .any(is_name);
+                .any(|one| is_name(one));
             let rank = group_rank(suffix, &kind.group, |version| kind.serves(version))?;
             // As for kubectl, a full name goes before another kind's short name.
-            (is_full || kind.short_names.iter().any(is_name)).then_some(((!is_full, rank), kind))
+            (is_full || kind.short_names.iter().any(|one| is_name(one)))
+                .then_some(((!is_full, rank), kind))
         });
         if let Some((_, kind)) = ranked.min_by_key(|(rank, _)| *rank) {
             return Self::Served(vec![kind.clone()]);
