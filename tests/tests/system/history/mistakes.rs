@@ -12,6 +12,7 @@ use tests::{Cluster, Kubectl, contains};
 use super::{changes, fails, get, until, xebec};
 
 const OPERATOR: &str = "--as=operator --as-group=system:masters";
+const INTERN: &str = "--as=intern --as-group=system:masters";
 
 /// The UID, the data and the owner's name of each ConfigMap in the namespace `shop`, by its name.
 fn config_maps(kubectl: &Kubectl) -> Result<BTreeMap<String, [Value; 3]>> {
@@ -136,12 +137,12 @@ fn random_mistakes_with_workloads_are_undone_with_their_claims() -> Result<()> {
             }
             replicas[at] = random.random_range(0..replicas[at]);
             kubectl.run(&match replicas[at] {
-                0 => format!("-n shop delete {set}"),
-                left => format!("-n shop scale {set} --replicas={left}"),
+                0 => format!("{INTERN} -n shop delete {set}"),
+                left => format!("{INTERN} -n shop scale {set} --replicas={left}"),
             })?;
             await_replicas(kubectl, names[at], replicas[at])?;
         }
-        let undo = format!("undo --since={since} --user=kubernetes-admin -n shop --yes");
+        let undo = format!("undo --since={since} --user=intern -n shop --yes");
         let said = xebec(kubectl, &undo).with_context(|| format!("round {round}"))?;
         until("all is as before", || {
             let after = workloads(kubectl)?;
@@ -168,7 +169,6 @@ fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
     let kubectl = &cluster.kubectl()?;
     kubectl.run("create namespace shop")?;
     kubectl.run("-n shop create configmap shared --from-literal=own=0")?;
-    let mistaken = OPERATOR.replace("operator", "intern");
     for round in 0..4 {
         (0..3).try_for_each(|_| draw_change(kubectl, &mut random))?;
         let (before, since) = (config_maps(kubectl)?, Timestamp::now());
@@ -185,9 +185,9 @@ fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
 
     let since = Timestamp::now();
     for (user, data) in [
-        (&*mistaken, r#"{"own":"1"}"#),
+        (INTERN, r#"{"own":"1"}"#),
         (OPERATOR, r#"{"other":"kept"}"#),
-        (&mistaken, r#"{"own":"2"}"#),
+        (INTERN, r#"{"own":"2"}"#),
     ] {
         kubectl.run(&format!(
             r#"{user} -n shop patch configmap shared -p {{"data":{data}}}"#
@@ -197,7 +197,7 @@ fn random_mistakes_are_undone_and_the_changes_of_others_stay() -> Result<()> {
     contains(&xebec(kubectl, &undo)?, "2 changes are undone.")?;
     // What follows an undo may be a repair, which the same command must not revert.
     kubectl.run(&format!(
-        "{mistaken} -n shop label configmap shared repaired=yes"
+        "{INTERN} -n shop label configmap shared repaired=yes"
     ))?;
     contains(&xebec(kubectl, &undo)?, "are left alone")?;
     let shared = get(kubectl, "-n shop configmap/shared")?;
