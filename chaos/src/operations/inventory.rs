@@ -46,7 +46,7 @@ const WITH_CA: &[&str] = &[
     "/extension-apiserver-authentication",
 ];
 /// ConfigMaps that name a master or a join token.
-const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config"];
+const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config", "/xebec-master-names"];
 
 type Fields = BTreeMap<&'static str, Json>;
 
