@@ -12,7 +12,7 @@ ARCH=$ARCH RUNNER=${runner[*]} BUSYBOX=$(find "$work/busybox/files" -path '*/bin
     scripts/build-example-image.sh "$extras/usr/share/xebec/images/xebec-example.tar"
 {
     # shellcheck disable=SC2016
-    dpkg-deb --show --showformat 'The image of the example holds busybox-static. Its sources: apt-get source ${source:Package}=${source:Version}\n\n' \
+    dpkg-deb --show --showformat 'The example image holds busybox-static. Its sources: apt-get source ${source:Package}=${source:Version}\n\n' \
         "$work"/busybox/busybox-static_*
     cat "$work/busybox/files/usr/share/doc/busybox-static/copyright" /usr/share/common-licenses/GPL-2
 } >"$documents/busybox"

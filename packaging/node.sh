@@ -14,7 +14,7 @@ for file in "$debs"/*.deb; do dpkg-deb --extract "$file" "${file%.deb}"; done
 programs=(
     libexec/{containerd,containerd-shim-runc-v2,ctr,runc,mount,losetup,blkid,fsck,mkfs.ext4,e2fsck,resize2fs}
     libexec/cni/{bridge,host-local,loopback,portmap,bandwidth,tuning}
-    libexec/fallback/{nft,wg,unshare,busybox,tini}
+    libexec/fallback/{nft,wg,unshare,flock,busybox,tini}
 )
 if has_conda; then
     # This runc replaces Debian's 1.1, which is no longer maintained upstream.

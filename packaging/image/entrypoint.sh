@@ -114,14 +114,18 @@ use_k3s_volume() {
     if [ -d $K3S_DATA/server/db ] && [ ! -d $K3S_DATA/xebec ]; then
         echo "warning: $K3S_DATA holds a cluster of k3s, which is left alone: 'xebec import' takes one over" >&2
     fi
-    # The replicas of a service share its volume. The lock lasts as long as the container.
-    if ! { (umask 077 && mkdir -p $K3S_DATA/xebec) && exec 9<$K3S_DATA/xebec && flock -n 9 && mount --bind $K3S_DATA/xebec $DATA; } 2>/dev/null; then
+    # The replicas of a service share its volume.
+    if ! { (umask 077 && mkdir -p $K3S_DATA/xebec) && exec 9>$K3S_DATA/xebec.lock && flock -n 9 &&
+        mount --bind $K3S_DATA/xebec $DATA; } 2>/dev/null; then
         echo "warning: the volume at $K3S_DATA cannot hold this container's data: mount one at $DATA, or a new container starts empty" >&2
         exec 9<&-
         return
     fi
+    # This process alone keeps the lock, so that no pod inherits the file.
+    sleep 2147483647 &
+    exec 9<&-
     # Compose gives each new container another host name, and local volumes belong to a node's name.
-    [ -s $DATA/host-name ] || hostname >$DATA/host-name
+    [ -s $DATA/host-name ] || hostname | tr "[:upper:]" "[:lower:]" >$DATA/host-name
     K3S_NODE_NAME=${K3S_NODE_NAME:-$(cat $DATA/host-name)}
     export K3S_NODE_NAME
 }
