@@ -262,6 +262,14 @@ impl Settings {
         }
     }
 
+    /// The notices that are logged as warnings.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.notices.iter().filter_map(|notice| match notice {
+            Notice::Warning(line) => Some(line.as_str()),
+            Notice::AlreadySo(_) => None,
+        })
+    }
+
     /// The fields of a KubeletConfiguration that take effect. As in Go, empty ones are left out.
     pub fn fields(&self) -> Map<String, Value> {
         let fields = Row::all().filter_map(|row| {

@@ -23,10 +23,11 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 
 type Check = fn(&Role) -> Vec<PreflightFailure>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("programs", programs),
     ("kernel", kernel),
     ("name", node_name),
+    ("kubelet", kubelet),
     ("registries", registries),
     ("address", address),
     ("ports", ports::check),
@@ -110,6 +111,16 @@ fn node_name(role: &Role) -> Vec<PreflightFailure> {
     };
     let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
     vec![PreflightFailure::fatal(what, fix)]
+}
+
+fn kubelet(role: &Role) -> Vec<PreflightFailure> {
+    let warnings = role
+        .node()
+        .into_iter()
+        .flat_map(|node| node.kubelet.warnings());
+    Vec::from_iter(
+        warnings.map(|what| PreflightFailure::warning(what, "change or remove that setting")),
+    )
 }
 
 fn registries(role: &Role) -> Vec<PreflightFailure> {

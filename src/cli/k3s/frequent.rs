@@ -37,7 +37,7 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
     (4, "node-ip: [192.0.2.1, 'fd00::1']", Works),
     (4, "selinux: true", Works),
     (4, "kube-apiserver-arg: [--oidc-issuer-url=https://id.example, --oidc-client-id=a, --oidc-username-claim=email]", Works),
-    (3, "kube-apiserver-arg: ['oidc-username-prefix=a:', 'oidc-groups-prefix=a:', oidc-groups-claim=groups]", Works),
+    (3, "kube-apiserver-arg: [oidc-issuer-url=https://id.example, oidc-client-id=a, 'oidc-username-prefix=a:', 'oidc-groups-prefix=a:', oidc-groups-claim=groups]", Works),
     (3, "flannel-ipv6-masq: true", Warns),
     (3, "disable-kube-proxy: true", Works),
     (3, "write-kubeconfig-group: root", Works),
@@ -45,7 +45,8 @@ const SETTINGS: &[(u8, &str, Outcome)] = &[
     (2, "node-name: one\nnode-external-ip: 192.0.2.1\nflannel-iface: vpn0", Works),
     (2, "default-local-storage-path: /srv/volumes", Works),
     (2, "disable-helm-controller: true", Works),
-    (2, "kube-apiserver-arg: [admission-control-config-file=/a.yaml, oidc-ca-file=/a.crt, enable-admission-plugins=NodeRestriction]", Works),
+    (2, "kube-apiserver-arg: [admission-control-config-file=/a.yaml, enable-admission-plugins=NodeRestriction]", Works),
+    (2, "kube-apiserver-arg: [oidc-issuer-url=https://id.example, oidc-client-id=a, oidc-ca-file=/a.crt]", Works),
     (2, "kubelet-arg: [config=/dev/null, eviction-hard=memory.available<6%, eviction-minimum-reclaim=memory.available=4%]", Works),
     (2, "kubelet-arg: [--root-dir=/srv/kubelet]", Warns),
     (2, "servicelb-namespace: lb", Warns),
@@ -90,7 +91,7 @@ fn outcome(text: &str) -> anyhow::Result<Outcome> {
         .no_binary_name(true)
         .try_get_matches_from(line.arguments)?;
     let kubelet = kubelet::Settings::resolve(&KubeletFlags::from_arg_matches(&matches)?)?;
-    let is_ignored = !line.notices.is_empty() || format!("{kubelet:?}").contains("has no effect");
+    let is_ignored = !line.notices.is_empty() || kubelet.warnings().next().is_some();
     Ok(if is_ignored { Warns } else { Works })
 }
 

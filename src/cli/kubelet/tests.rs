@@ -116,10 +116,9 @@ fn a_file_of_kubeadm_starts_and_what_has_no_effect_is_named() {
         values::joined(changed.map(|(field, _)| field)),
         "staticPodPath,cgroupDriver,shutdownGracePeriod,shutdownGracePeriodCriticalPods"
     );
-    let warnings = settings.notices.iter().filter_map(|notice| match notice {
-        Notice::Warning(line) => line.split(' ').next(),
-        Notice::AlreadySo(_) => None,
-    });
+    let warnings = settings
+        .warnings()
+        .filter_map(|line| line.split(' ').next());
     assert_eq!(
         values::joined(warnings),
         "authentication.x509.clientCAFile,clusterDNS,logging,graceful"
