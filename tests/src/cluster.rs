@@ -354,6 +354,7 @@ pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option
     let Some(packed) = skip::outside_data(&format!("released/{commit}/xebec.xz")) else {
         return Ok(None);
     };
+    crate::debug_text::allow();
     let program = directory.path().join("xebec");
     let unpack = "xz -dc \"$1\" >\"$2\" && chmod +x \"$2\"";
     let mut command = Command::new("sh");

@@ -5,6 +5,7 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const LIST: &str = "XEBEC_DEBUG_TEXT";
 /// Each occurs only in the debug output of a type, and never in a sentence, a manifest or the words of a Go program.
@@ -24,6 +25,13 @@ const PATTERNS: [&str; 12] = [
 ];
 /// These lines are for developers, or worded by the Raft library.
 const EXEMPT: [&str; 5] = [" DEBUG ", " TRACE ", "\"DEBUG\"", "\"TRACE\"", "openraft"];
+
+static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
+
+/// Ends the checks for this test, which has a process of its own. Earlier releases show debug text, and this version passes theirs on.
+pub(crate) fn allow() {
+    IS_ALLOWED.store(true, Ordering::Relaxed);
+}
 
 /// Checks the log of a process, if it is one of Xebec.
 pub(crate) fn check_log(log: &Path) {
@@ -48,7 +56,7 @@ fn check(text: &str) {
         .lines()
         .filter(|line| has(line, &PATTERNS) && !has(line, &EXEMPT));
     let found = String::from_iter(found.flat_map(|line| [line, "\n"]));
-    if found.is_empty() || std::thread::panicking() {
+    if found.is_empty() || IS_ALLOWED.load(Ordering::Relaxed) || std::thread::panicking() {
         return;
     }
     let Some(list) = std::env::var_os(LIST) else {
