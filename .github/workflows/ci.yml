@@ -73,6 +73,7 @@ jobs:
           - containerd
           - kubelet
           - upgrade
+          - reference
           - import
           - migrate
           - clients

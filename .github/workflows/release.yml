@@ -68,8 +68,20 @@ jobs:
           path: dist
       - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_PACKAGES=$PWD/dist" make test-long PARTS=platforms
 
+  reference:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - run: sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
+      - run: XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make test-long PARTS=reference
+
   publish:
-    needs: [gate, advisories, test-packages]
+    needs: [gate, advisories, test-packages, reference]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

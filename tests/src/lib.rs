@@ -7,6 +7,7 @@ mod certificates;
 mod cluster;
 mod command;
 mod etcd;
+mod firewall;
 mod hosts;
 mod identity_provider;
 mod kubectl;
@@ -27,6 +28,7 @@ pub use cluster::{
 };
 pub use command::{Output, cache, containerd_1_7, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5, python_clients};
+pub use firewall::{Ufw, firewall_commands};
 pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use identity_provider::IdentityProvider;

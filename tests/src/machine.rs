@@ -73,7 +73,7 @@ impl Machine {
     }
 
     pub fn spawn(&mut self) -> Result<()> {
-        let log = self.directory.path().join("log");
+        let log = self.log();
         let mut command = self.host.command(&self.program);
         self.process = Some(Process::start(command.args(&self.arguments), &log)?);
         Ok(())
@@ -100,6 +100,19 @@ impl Machine {
 
     pub fn data_dir(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// The output of all its starts.
+    pub fn log(&self) -> PathBuf {
+        self.directory.path().join("log")
+    }
+
+    /// Lets the node import an archive of images.
+    pub fn provide_image(&self, archive: &Path) -> Result<()> {
+        ensure!(archive.is_file(), "{} is missing", archive.display());
+        let name = archive.file_name().context("a file has a name")?;
+        let link = self.data_dir().join("agent/images").join(name);
+        Ok(std::os::unix::fs::symlink(archive.canonicalize()?, link)?)
     }
 
     pub fn kubeconfig(&self) -> PathBuf {

@@ -5,4 +5,5 @@ mod clients;
 mod import;
 mod install;
 mod load;
+mod reference;
 mod upgrade;

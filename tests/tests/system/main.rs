@@ -15,6 +15,7 @@ mod node;
 mod packages;
 mod raw_client;
 mod recovery;
+mod reference;
 mod software;
 mod store;
 mod test_clusters;

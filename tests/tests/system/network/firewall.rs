@@ -1,33 +1,15 @@
 //! The manual's commands with the real ufw and firewalld, and the check that notices a firewall between pods and the API. Needs root.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Machine, Network, binary, block, cache, contains, eventually, ready_nodes, run};
+use tests::{
+    Machine, Network, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes, run,
+};
 
 /// What a busy machine may take for one step.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The machines of the manual's example.
-const EXAMPLE_RANGE: &str = "192.0.2.0/24";
-
-/// What the package's installation does, in the directory `$1`. The machine's sysctls are left alone.
-const INSTALL: &str = r#"cp -a "$2/." "$1"; cd "$1"
-    cp usr/share/ufw/iptables/*.rules usr/share/ufw/ufw.conf etc/ufw/; sed -i 's/^IPT_SYSCTL=.*/IPT_SYSCTL=/' etc/default/ufw"#;
-const UFW: &str = r#"root=$1; ufw() { PYTHONPATH=$root/usr/lib/python3/dist-packages python3 "$root/usr/sbin/ufw" --rootdir="$root" --datadir="$root" "$@"; }"#;
-
-/// Runs a script on the host, in which `ufw` is the one below `root`.
-fn sh(machine: &Machine, root: &Path, script: &str) -> Result<String> {
-    let package = cache().context("no cache directory")?.join("ufw");
-    ensure!(
-        package.exists(),
-        "ufw is missing: run scripts/setup-tests.sh"
-    );
-    let mut command = machine.host.command("sh");
-    command.args(["-ec", &format!("{UFW}\n{script}"), "sh"]);
-    run(command.arg(root).arg(package), "")?.ok()
-}
 
 fn preflight(machine: &Machine) -> Result<String> {
     let mut command = machine.host.command(binary()?);
@@ -37,16 +19,15 @@ fn preflight(machine: &Machine) -> Result<String> {
 #[test]
 fn pods_reach_the_api_behind_the_manuals_ufw_rules_and_a_check_notices_when_they_do_not()
 -> Result<()> {
-    let (network, root) = (Network::new()?, tempfile::tempdir()?);
+    let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
-    let sh = |script: &str| sh(&master, root.path(), script);
-    sh(&format!("{INSTALL}\nufw --force enable"))?;
+    let ufw = Ufw::install(&master.host)?;
+    let sh = |script: &str| ufw.sh(&master.host, script);
+    sh("ufw --force enable")?;
 
-    let range = format!("{}/24", network.address(0));
-    let manual = block("docs/requirements.md", "Open the firewall", 0)?;
-    let commands = manual.join(" && ").replace(EXAMPLE_RANGE, &range);
+    let commands = firewall_commands(&network, "docs/requirements.md", "Open the firewall", 0)?;
     contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
     sh(&commands)?;
     contains(&preflight(&master)?, "ok       firewall")?;
@@ -118,9 +99,7 @@ fn the_manuals_firewalld_commands_are_those_of_xebec_check_and_open_the_ports() 
     firewalld(&master, "firewall-cmd --state")?;
     ensure!(connect().is_err(), "firewalld leaves the port open");
 
-    let range = format!("{}/24", network.address(0));
-    let manual = block("docs/requirements.md", "Open the firewall", 1)?;
-    let commands = manual.join(" && ").replace(EXAMPLE_RANGE, &range);
+    let commands = firewall_commands(&network, "docs/requirements.md", "Open the firewall", 1)?;
     contains(&preflight(&master)?, &format!("fix: {commands}\n"))?;
     firewalld(&master, &commands)?;
     connect()?;

@@ -1,0 +1,22 @@
+//! The reference cluster goes through its steps for `REFERENCE_MINUTES` (docs/development.md#the-reference-cluster).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use tests::{binary, released};
+
+use crate::reference::{Settings, run};
+
+#[test]
+fn real_programs_and_their_clients_notice_only_what_a_step_explains() -> Result<()> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from);
+    let minutes = std::env::var("REFERENCE_MINUTES").map_or(Ok(30), |text| text.parse::<u64>());
+    let directory = tempfile::tempdir()?;
+    run(&Settings {
+        build: path("XEBEC").map_or_else(binary, Ok)?,
+        release: released(&directory)?,
+        further_programs: path("REFERENCE_PROGRAMS"),
+        duration: Duration::from_secs(60 * minutes.context("REFERENCE_MINUTES")?),
+    })
+}

@@ -1,0 +1,127 @@
+//! The reference cluster: real programs and their clients on five machines, while an operator's steps and faults happen. Needs root.
+//!
+//! Each step names the parts that it interrupts. Whatever else a client, a pod, a node or a log shows is a finding, and fails the run.
+
+mod clients;
+mod findings;
+mod full_node;
+mod gitops;
+mod monitoring;
+mod programs;
+mod site;
+mod state;
+mod steps;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use tests::eventually;
+
+use clients::Clients;
+use programs::Programs;
+use site::Site;
+use state::State;
+use steps::Step;
+
+/// What a busy machine may take to start the pods of a full node.
+const TIMEOUT: Duration = Duration::from_secs(420);
+
+pub struct Settings {
+    /// The binary under test.
+    pub build: PathBuf,
+    /// The binary that the cluster begins with. Without one, it begins with `build`.
+    pub release: Option<PathBuf>,
+    /// A folder of images (`*.tar`) and manifests (`*.yaml`).
+    pub further_programs: Option<PathBuf>,
+    /// The steps are repeated for this long, and each runs at least once.
+    pub duration: Duration,
+}
+
+struct Reference {
+    clients: Clients,
+    programs: Programs,
+    site: Site,
+    /// The state after the last step.
+    state: State,
+    findings: Vec<String>,
+}
+
+pub fn run(settings: &Settings) -> Result<()> {
+    let start = Instant::now();
+    let mut reference = Reference::start(settings)?;
+    println!("==> The programs run after {:.0?}", start.elapsed());
+    let (start, round) = (Instant::now(), steps::round());
+    let further = round.iter().cycle();
+    let further = further.take_while(|_| start.elapsed() < settings.duration);
+    let opening = steps::opening();
+    let mut steps = opening.iter().chain(&round).chain(further);
+    if let Err(error) = steps.try_for_each(|step| reference.take(step)) {
+        reference.findings.push(format!("{error:#}"));
+    }
+    let findings = &reference.findings;
+    ensure!(findings.is_empty(), "{}", findings.join("\n"));
+    Ok(())
+}
+
+impl Reference {
+    fn start(settings: &Settings) -> Result<Self> {
+        let site = Site::start(settings)?;
+        let mut programs = Programs::install(&site, settings)?;
+        eventually("all pods are ready", TIMEOUT, || {
+            State::settled(&site.kubectl)
+        })?;
+        programs.work(&site)?;
+        let clients = Clients::start(&site)?;
+        clients.wait_until_served()?;
+        // A client may have come before its Service's address.
+        clients.take_incidents();
+        Ok(Self {
+            state: State::settled(&site.kubectl)?,
+            findings: Vec::new(),
+            clients,
+            programs,
+            site,
+        })
+    }
+
+    /// Fails if the cluster does not recover. Other findings are collected, so that one run shows them all.
+    fn take(&mut self, step: &Step) -> Result<()> {
+        let start = Instant::now();
+        println!("==> {}", step.name);
+        let recovered = (step.action)(&mut self.site).and_then(|()| self.recover());
+        let mut incidents = self.clients.take_incidents();
+        incidents.extend(self.site.logged_errors()?);
+        if let Ok(state) = &recovered {
+            incidents.extend(state.changes_since(&self.state));
+        }
+        let found = findings::unexplained(&incidents, &step.interrupts);
+        println!(
+            "    {:.0?}, {} incidents, {} findings",
+            start.elapsed(),
+            incidents.len(),
+            found.len()
+        );
+        for finding in found {
+            println!("    {finding}");
+            self.findings.push(format!("{}: {finding}", step.name));
+        }
+        self.state = recovered.context(step.name.clone())?;
+        Ok(())
+    }
+
+    fn recover(&mut self) -> Result<State> {
+        let site = &self.site;
+        let settled = || {
+            eventually("all pods are ready", TIMEOUT, || {
+                State::settled(&site.kubectl)
+            })
+        };
+        site.wait_until_healthy()?;
+        settled()?;
+        self.clients.wait_until_served()?;
+        self.programs.work(site)?;
+        self.clients.wait_until_served()?;
+        settled()
+    }
+}

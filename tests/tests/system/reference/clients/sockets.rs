@@ -1,0 +1,78 @@
+//! Clients of the Services in `manifests/echo.yaml`, whose pods respond with the name of their node.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+
+use anyhow::{Result, ensure};
+use tests::contains;
+
+use super::{RESPONSE_TIMEOUT, Request, Response};
+
+const ECHO_PORT: u16 = 30007;
+const STICKY_PORT: u16 = 30008;
+const LOOKUP_PORT: u16 = 30053;
+/// A datagram may be lost, so it is sent this many times.
+const DATAGRAMS: u32 = 3;
+
+fn connect(address: Ipv4Addr, port: u16) -> Result<BufReader<TcpStream>> {
+    let stream = TcpStream::connect_timeout(&(address, port).into(), RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    Ok(BufReader::new(stream))
+}
+
+fn ask(stream: &mut BufReader<TcpStream>) -> Result<Response> {
+    stream.get_mut().write_all(b"\n")?;
+    let mut line = String::new();
+    ensure!(stream.read_line(&mut line)? > 0, "the server has closed");
+    Ok(Response::ServedOn(line.trim().to_owned()))
+}
+
+/// One connection, which is opened again only after a failure.
+pub fn connection(address: Ipv4Addr) -> Request {
+    let mut open = None;
+    Box::new(move || {
+        let mut stream = (open.take()).map_or_else(|| connect(address, ECHO_PORT), Ok)?;
+        let response = ask(&mut stream)?;
+        open = Some(stream);
+        Ok(response)
+    })
+}
+
+/// A new connection for each request, to a Service with session affinity.
+pub fn session(address: Ipv4Addr) -> Request {
+    Box::new(move || ask(&mut connect(address, STICKY_PORT)?))
+}
+
+/// Datagrams from one port.
+pub fn flow(address: Ipv4Addr) -> Result<Request> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.connect((address, ECHO_PORT))?;
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT / DATAGRAMS))?;
+    let mut number = 0_u64;
+    let mut exchange = move || -> Result<Response> {
+        number += 1;
+        socket.send(format!("{number}\n").as_bytes())?;
+        // A late response to an earlier datagram says nothing about this one.
+        loop {
+            let mut buffer = [0; 100];
+            let length = socket.recv(&mut buffer)?;
+            let line = String::from_utf8_lossy(&buffer[..length]);
+            if let Some(node) = line.trim().strip_suffix(&format!(" {number}")) {
+                return Ok(Response::ServedOn(node.to_owned()));
+            }
+        }
+    };
+    Ok(Box::new(move || {
+        (1..DATAGRAMS).fold(exchange(), |result, _| result.or_else(|_| exchange()))
+    }))
+}
+
+/// Makes the pod on that node look up the Service `kubernetes`.
+pub fn lookups(address: Ipv4Addr) -> Request {
+    Box::new(move || {
+        let mut output = String::new();
+        connect(address, LOOKUP_PORT)?.read_to_string(&mut output)?;
+        contains(&output, "Address: 10.43.0.1\n")?;
+        Ok(Response::Served)
+    })
+}

@@ -1,0 +1,88 @@
+//! Decides which incidents a step explains. Pure.
+
+use std::collections::BTreeMap;
+
+/// Something that a step can interrupt, and that a client, a pod or a node depends on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// A machine with its containers. The restart of its `xebec` process does not interrupt it.
+    Machine(String),
+    Namespace(String),
+    /// The connections to the masters' virtual IP.
+    Api,
+    /// The packets between clients and pods.
+    Network,
+    /// Session affinity, and the holders of pool addresses.
+    Sessions,
+}
+
+impl Part {
+    pub fn machine(name: &str) -> Self {
+        Self::Machine(name.to_owned())
+    }
+
+    pub fn namespace(name: &str) -> Self {
+        Self::Namespace(name.to_owned())
+    }
+}
+
+/// Something that a user would have noticed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incident {
+    pub subject: String,
+    pub what: String,
+    /// The interruption of any of these explains it. Nothing explains lost data.
+    pub depends_on: Vec<Part>,
+}
+
+/// One line for each subject that has unexplained incidents, with the first of them.
+pub fn unexplained(incidents: &[Incident], interrupted: &[Part]) -> Vec<String> {
+    let mut subjects = BTreeMap::<&str, Vec<&str>>::new();
+    for incident in incidents {
+        if !(incident.depends_on.iter()).any(|part| interrupted.contains(part)) {
+            let list = subjects.entry(&incident.subject).or_default();
+            list.push(&incident.what);
+        }
+    }
+    let lines = subjects.iter().map(|(subject, all)| match all.len() {
+        1 => format!("{subject}: {}", all[0]),
+        count => format!("{subject}: {} (the first of {count})", all[0]),
+    });
+    lines.collect()
+}
+
+/// The lines of a log with the level ERROR.
+pub fn errors(log: &str) -> impl Iterator<Item = &str> {
+    let is_error = |line: &&str| line.split_whitespace().take(2).any(|word| word == "ERROR");
+    log.lines().filter(is_error)
+}
+
+#[test]
+fn a_step_explains_only_the_incidents_that_depend_on_what_it_interrupts() {
+    let incident = |subject: &str, what: &str, depends_on: &[Part]| Incident {
+        subject: subject.to_owned(),
+        what: what.to_owned(),
+        depends_on: depends_on.to_vec(),
+    };
+    let (a, b) = (Part::machine("a"), Part::machine("b"));
+    let incidents = [
+        incident("client", "failed", &[a.clone(), b.clone()]),
+        incident("client", "moved", std::slice::from_ref(&b)),
+        incident("rows", "lost", &[]),
+    ];
+    assert_eq!(
+        unexplained(&incidents, &[Part::namespace("a")]),
+        ["client: failed (the first of 2)", "rows: lost"]
+    );
+    assert_eq!(
+        unexplained(&incidents, &[a]),
+        ["client: moved", "rows: lost"]
+    );
+    assert_eq!(unexplained(&incidents, &[b]), ["rows: lost"]);
+}
+
+#[test]
+fn only_the_level_makes_a_line_an_error() {
+    let log = "2030-01-02T15:04:05Z  WARN node: ERROR from a peer\n2030-01-02T15:04:06Z ERROR node: no disk\n";
+    assert!(errors(log).eq(["2030-01-02T15:04:06Z ERROR node: no disk"]));
+}
