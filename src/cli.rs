@@ -200,6 +200,16 @@ pub enum Command {
         #[arg(long)]
         log_level: tracing::level_filters::LevelFilter,
     },
+    /// Keep the load balancer addresses of a node if its agent crashes. The node agent runs this.
+    #[command(hide = true, name = node::POOL_STANDBY_COMMAND)]
+    PoolStandby {
+        /// Data directory of the agent that runs this process.
+        #[arg(long)]
+        agent_dir: PathBuf,
+        /// The addresses that the agent holds, each with its interface, in JSON.
+        #[arg(long)]
+        addresses: String,
+    },
 }
 
 /// Flags of `xebec server`.

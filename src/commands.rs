@@ -87,6 +87,10 @@ pub fn run(cli: Cli) -> Result<()> {
             log_level,
             ..
         } => cluster_dns::run(&cluster_domain, log_level),
+        Command::PoolStandby {
+            agent_dir,
+            addresses,
+        } => Ok(node::pool_standby(&agent_dir, &addresses)?),
         Command::Completion { shell } => manual::completion(shell),
         Command::Version => manual::version(),
         Command::Manual { folder } => manual::pages(&folder),

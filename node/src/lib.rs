@@ -49,6 +49,9 @@ pub use enroll::{
 pub use halt::{halt, wipe};
 pub use node_io::find_program;
 pub use node_key::NodeKey;
-pub use node_network::{CLUSTER_DNS_COMMAND, DnsError, ProxyMode, VirtualIp, serve_cluster_dns};
+pub use node_network::{
+    CLUSTER_DNS_COMMAND, DnsError, POOL_STANDBY_COMMAND, ProxyMode, VirtualIp, pool_standby,
+    serve_cluster_dns,
+};
 pub use offline::has_stored_pods;
 pub use preflight::{PreflightFailure, check_kernel, check_programs};

@@ -5,7 +5,7 @@
 //! | `pool` | the addresses of LoadBalancer Services: the agent itself responds for them, and no interface has them |
 //! | `candidates` | which of them this node may hold, and how well it would serve each |
 //! | `election` | which node holds which of them |
-//! | `parked` | how the kernel keeps them through a restart of the agent |
+//! | `parked`, `standby` | how the kernel keeps them through a restart of the agent, and who leaves them to it after a crash |
 //! | `virtual_ip` | an address that a program listens on: on the interface, with a lifetime that is renewed |
 //! | `links`, `expiring`, `packets`, `socket` | where an address belongs, how it gets there, what is sent, and how |
 
@@ -17,6 +17,7 @@ mod packets;
 mod parked;
 mod pool;
 mod socket;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod virtual_ip;
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 pub(crate) use parked::{parked_checkpoint, take_parked};
 pub(crate) use pool::{Pool, run};
+pub use standby::{COMMAND as POOL_STANDBY_COMMAND, stand_by as pool_standby};
+pub(crate) use standby::{Standby, end as end_standby};
 pub use virtual_ip::VirtualIp;
 
 use crate::error::NetworkError;

@@ -10,6 +10,7 @@
 //! | `policy` | NetworkPolicies as nftables rules |
 //! | `dns` | the cluster DNS, in a process of its own |
 //! | `services`, `service_cidrs`, `local_node`, `checkpoint` | the API's objects as the parts need them, and their copies on disk |
+//! | `subprocess` | starts and finds the processes that outlive the agent |
 //! | `preflight` | tries the rules of all parts for `xebec check` |
 //! | `kernel` | netlink, conntrack, `iptables`, and `nft` with rulesets as data and their differences |
 //!
@@ -35,11 +36,12 @@ mod routes;
 mod runtime;
 mod service_cidrs;
 mod services;
+mod subprocess;
 #[cfg(any(test, feature = "testbed"))]
 pub mod testbed;
 
 pub use agent::NodeAgent;
-pub use announce::{AnnounceError, VirtualIp};
+pub use announce::{AnnounceError, POOL_STANDBY_COMMAND, VirtualIp, pool_standby};
 pub use config::{Backend, Config};
 pub use dns::{
     COMMAND as CLUSTER_DNS_COMMAND, DnsError, cluster_dns_metrics, halt as stop_cluster_dns,

@@ -118,6 +118,7 @@ pub async fn cleanup(
     agent_dir: &std::path::Path,
     cluster_dns: &[IpAddr],
 ) -> Result<(), NetworkError> {
+    crate::announce::end_standby(agent_dir).await;
     crate::announce::take_parked(&crate::announce::parked_checkpoint(agent_dir)).await;
     crate::policy::remove_rules().await?;
     proxy::remove_rules().await;

@@ -28,7 +28,7 @@ fn request(netlink: &Handle, (link, address): (u32, IpAddr)) -> AddressAddReques
     expiring_address(netlink, link, address, LABEL, LIFETIME_SECONDS)
 }
 
-/// An address that cannot be parked moves to another node, as after a crash.
+/// An address that cannot be parked moves to another node.
 pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     if addresses.is_empty() {
         return;
@@ -56,16 +56,22 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
 /// Takes the parked addresses off their interfaces, and returns those that had not expired.
 pub(crate) async fn take_parked(checkpoint: &Checkpoint) -> Parked {
     let mut taken = Parked::new();
-    if let Some(saved) = checkpoint.load::<Parked>()
-        && let Ok(netlink) = connect()
-    {
+    if let Some(saved) = checkpoint.load::<Parked>() {
         for address in saved {
-            let message = request(&netlink, address).message_mut().clone();
-            if netlink.address().del(message).execute().await.is_ok() {
+            if unpark(address).await {
                 taken.insert(address);
             }
         }
         checkpoint.remove();
     }
     taken
+}
+
+/// Takes one address off its interface, and says whether it was there.
+pub(super) async fn unpark(address: (u32, IpAddr)) -> bool {
+    let Ok(netlink) = connect() else {
+        return false;
+    };
+    let message = request(&netlink, address).message_mut().clone();
+    netlink.address().del(message).execute().await.is_ok()
 }

@@ -1,7 +1,7 @@
 //! Announces the pool addresses of LoadBalancer Services.
 //!
 //! No interface has them while the agent runs: it responds to ARP and NDP, and the proxy's rules take the packets that then come. So an
-//! address goes with a process that dies, is never a source address, and leads to no port of the node.
+//! address goes with a process that freezes, is never a source address, and leads to no port of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -20,6 +20,7 @@ use super::links::{self, Link};
 use super::packets::{self, Mac, Packet, Request};
 use super::parked::{self, Parked, park, take_parked};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
+use super::standby::Standby;
 use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
 use crate::kernel::notifications::LinkWatch;
@@ -53,6 +54,8 @@ pub(crate) struct Pool {
     pub(crate) balancing: watch::Sender<Balancing>,
     /// The addresses that the kernel holds while the agent restarts.
     pub(crate) parked: Checkpoint,
+    /// Parks them after a crash. Only the `xebec` binary can run it.
+    pub(crate) standby: Option<Standby>,
 }
 
 /// Runs until `stop`, and then parks its addresses. It has neither sockets nor timers while no Service has a pool address.
@@ -62,10 +65,8 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
     if let Some(outcome) = stop.run_until_cancelled(serving).await {
         return outcome;
     }
-    let segments = announcer.iter().flat_map(|announcer| &announcer.segments);
-    let held =
-        segments.flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip)));
-    let held: Parked = held.collect();
+    let held = announcer.as_ref().map(Announcer::forwarded);
+    let held = held.unwrap_or_default();
     park(&held, &pool.parked).await;
     Ok(())
 }
@@ -90,7 +91,9 @@ async fn serve(
                 announcer.place(pool, &resumed)?;
             }
         }
-        announcer.take_if(|announcer| announcer.addresses.is_empty());
+        if let Some(idle) = announcer.take_if(|announcer| announcer.addresses.is_empty()) {
+            pool.standby = idle.standby;
+        }
         loop {
             let event = async {
                 match announcer.as_mut() {
@@ -150,6 +153,7 @@ struct Announcer {
     conflicts: BTreeMap<IpAddr, Instant>,
     agent: Arc<dyn NodeAgent>,
     balancing: watch::Sender<Balancing>,
+    standby: Option<Standby>,
     links: LinkWatch,
     advertisements: PacketSocket,
     arp: PacketSocket,
@@ -165,7 +169,7 @@ struct Segment {
 }
 
 impl Announcer {
-    fn open(pool: &Pool) -> Result<Announcer, AnnounceError> {
+    fn open(pool: &mut Pool) -> Result<Announcer, AnnounceError> {
         let hash = Sha256::digest(&pool.node_name);
         Ok(Announcer {
             node: u64::from_be_bytes(std::array::from_fn(|at| hash[at])),
@@ -178,6 +182,7 @@ impl Announcer {
             conflicts: BTreeMap::new(),
             agent: pool.agent.clone(),
             balancing: pool.balancing.clone(),
+            standby: pool.standby.take(),
             links: LinkWatch::new()?,
             advertisements: PacketSocket::open(packets::ELECTION)?,
             arp: PacketSocket::open(packets::ARP)?,
@@ -375,7 +380,19 @@ impl Announcer {
             .collect();
         self.balancing
             .send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
+        let forwarded = self.forwarded();
+        if let Some(standby) = &mut self.standby {
+            standby.set(forwarded);
+        }
         Ok(())
+    }
+
+    /// The held addresses that the node's rules serve without an agent.
+    fn forwarded(&self) -> Parked {
+        let segments = self.segments.iter();
+        segments
+            .flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip)))
+            .collect()
     }
 }
 

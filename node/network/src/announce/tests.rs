@@ -96,7 +96,7 @@ fn resolve(client: &Namespace, address: &'static str) -> usize {
     })
 }
 
-/// Announces in a thread of the node until the result is dropped, which is as `kill -9`.
+/// Announces in a thread of the node until the result is dropped, which is as `kill -9` of the agent and its standby process.
 fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropGuard {
     let (kill, no_dir) = (
         CancellationToken::new(),
@@ -132,6 +132,7 @@ fn start_agent(
         routes: watch::channel(None).1,
         balancing: Default::default(),
         parked: super::parked_checkpoint(agent_dir),
+        standby: None,
     };
     let stop = stop.clone();
     let running = kill

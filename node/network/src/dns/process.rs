@@ -2,27 +2,24 @@
 //!
 //! Nothing about them is kept in a file, so a full disk changes nothing. It must not know when to do which.
 
-use std::ffi::OsStr;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use node_io::{Process, same_file};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use tokio::net::UnixStream;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::time::timeout;
 
 use super::socket::Sockets;
 use super::{COMMAND, DnsConfig};
+use crate::subprocess;
 
 /// The first word of its command line.
 const NAME: &str = "xebec-dns";
-/// The flag that says whose it is.
-const AGENT_DIR: &str = "--agent-dir=";
 /// How long a process may take to finish its queries before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -30,45 +27,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 pub(super) fn spawn(config: &DnsConfig, sockets: &Sockets) -> io::Result<(Child, UnixStream)> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
-    let mut agent_dir = std::ffi::OsString::from(AGENT_DIR);
-    agent_dir.push(config.agent_dir.canonicalize()?);
     let level = tracing::level_filters::LevelFilter::current();
-    let child = Command::new("/proc/self/exe")
-        .arg0(NAME)
-        .arg(COMMAND)
-        .arg(agent_dir)
+    let child = subprocess::command(NAME, COMMAND, &config.agent_dir)?
         .arg(format!("--cluster-domain={}", config.cluster_domain))
         .arg(format!("--log-level={level}"))
-        .env_clear()
-        .envs(
-            std::env::vars_os()
-                .filter(|(name, _)| name == "LD_LIBRARY_PATH" || name == "XEBEC_PANIC_LOG"),
-        )
-        .current_dir("/")
         .stdin(OwnedFd::from(sockets.udp.try_clone()?))
         .stdout(OwnedFd::from(sockets.tcp.try_clone()?))
         .stderr(OwnedFd::from(theirs))
-        // Ctrl-C in the agent's terminal does not reach it.
-        .process_group(0)
         .spawn()?;
     Ok((child, UnixStream::from_std(ours)?))
 }
 
 /// The DNS processes of the agent with this directory.
 pub(super) fn find(agent_dir: &Path) -> Vec<Process> {
-    let one = |entry: std::fs::DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let line = std::fs::read(entry.path().join("cmdline")).ok()?;
-        let mut words = line.split(|byte| *byte == 0);
-        words.next().filter(|word| *word == NAME.as_bytes())?;
-        let named = words.find_map(|word| word.strip_prefix(AGENT_DIR.as_bytes()))?;
-        let named = Path::new(OsStr::from_bytes(named)).strip_prefix("/").ok()?;
-        // Seen from the process's own root: in a container the same path is another folder.
-        let is_ours = same_file(&entry.path().join("root").join(named), agent_dir);
-        is_ours.then(|| Process::of(pid).ok())?
-    };
-    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(one).collect()
+    subprocess::find(NAME, agent_dir)
 }
 
 /// Copies of a process's sockets, if they serve this address in this network namespace.

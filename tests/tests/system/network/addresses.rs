@@ -224,8 +224,19 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
 
     master.kill()?;
     let second = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    // The kernel holds the address of a killed agent, and gives it up to a node that has taken it meanwhile.
     nodes[second].kill()?;
-    moves_from("killed", second)?;
+    eventually("the address is parked", WAIT_TIMEOUT, || {
+        ensure!(has(&nodes[second], address)? || served_by(address)? != second);
+        Ok(())
+    })?;
+    nodes[second].host.set_plugged(false)?;
+    moves_from("killed and cut off", second)?;
+    nodes[second].host.set_plugged(true)?;
+    eventually("it has one holder", WAIT_TIMEOUT / 2, || {
+        ensure!(!has(&nodes[second], address)?);
+        Ok(())
+    })?;
     // An agent that is killed may not have saved the latest Services: it needs a master to learn them.
     master.spawn()?;
     nodes[second].spawn()?;
@@ -237,6 +248,43 @@ fn a_client_goes_on_at_a_pool_address_also_without_a_master() -> Result<()> {
     nodes[third].host.set_plugged(false)?;
     nodes[third].kill()?;
     moves_from("power-loss", third)
+}
+
+/// The only node, so that no other takes the address if a busy machine delays the standby process.
+#[test]
+fn a_pool_address_is_served_while_its_agent_is_dead_and_ends_with_xebec_halt() -> Result<()> {
+    let network = Network::new()?;
+    let address = network.address(200);
+    let pool = [format!("--load-balancer-pool={address}-{address}")];
+    let mut node = Machine::start(network.host(10)?, "server", "node-0", &pool)?;
+    let kubectl = node.kubectl()?;
+    ready_nodes(&kubectl, 1)?;
+    kubectl.run_with("apply -f -", &format!("{WEB}  type: LoadBalancer\n"))?;
+    let parked = |node: &Machine, wanted: bool| {
+        eventually("the address responds", WAIT_TIMEOUT / 2, || {
+            ensure!(has(node, address)? == wanted, "parked: {}", !wanted);
+            run(Command::new("ip").args(["neigh", "flush", "all"]), "")?.ok()?;
+            served_by(address)
+        })
+    };
+    let crash = |node: &mut Machine| {
+        eventually("the standby process runs", WAIT_TIMEOUT, || {
+            run(Command::new("pgrep").args(["-f", "^xebec-pool "]), "")?.ok()
+        })?;
+        node.kill()?;
+        parked(node, true)
+    };
+    eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
+    crash(&mut node)?;
+    node.spawn()?;
+    ready_nodes(&kubectl, 1)?;
+    parked(&node, false)?;
+
+    crash(&mut node)?;
+    let mut halt = node.host.command(binary()?);
+    run(halt.args(["halt", "--data-dir"]).arg(node.data_dir()), "")?.ok()?;
+    ensure!(!has(&node, address)?, "the address is left");
+    Ok(())
 }
 
 #[test]

@@ -1,0 +1,112 @@
+//! A process that waits beside an agent which holds pool addresses, and parks them if that agent ends without doing so.
+//!
+//! It notices the end by its standard input. Then it listens in the agent's place: an address that another node has taken, as during a
+//! split of the link, must not get two holders. It ends with the addresses' lifetime, or when the next agent or `xebec halt` kills it.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::process::Child;
+use tokio::time::timeout;
+
+use super::AnnounceError;
+use super::packets;
+use super::parked::{LIFETIME_SECONDS, Parked, park, parked_checkpoint, unpark};
+use super::socket::PacketSocket;
+use crate::subprocess;
+
+/// The subcommand that the agent gives its own binary, with `--agent-dir` and `--addresses`. A binary that runs an agent must lead
+/// it to [`stand_by`].
+pub const COMMAND: &str = "pool-standby";
+/// The first word of its command line.
+const NAME: &str = "xebec-pool";
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The agent's side. To the process, dropping this is the agent's end.
+pub(crate) struct Standby {
+    agent_dir: PathBuf,
+    held: Parked,
+    process: Option<Child>,
+}
+
+impl Standby {
+    /// Ends the process of a former agent.
+    pub(crate) async fn new(agent_dir: &Path) -> Standby {
+        end(agent_dir).await;
+        Standby {
+            agent_dir: agent_dir.to_owned(),
+            held: Parked::new(),
+            process: None,
+        }
+    }
+
+    /// Replaces the process if the addresses have changed.
+    pub(super) fn set(&mut self, held: Parked) {
+        if held == self.held {
+            return;
+        }
+        self.held = held;
+        if let Some(mut former) = self.process.take() {
+            // It may have ended already.
+            let _ = former.start_kill();
+        }
+        if !self.held.is_empty() {
+            let started = self.spawn().inspect_err(|error| {
+                tracing::warn!(%error, "failed to start {NAME}; load balancer addresses will move if the agent crashes");
+            });
+            self.process = started.ok();
+        }
+    }
+
+    fn spawn(&self) -> io::Result<Child> {
+        let addresses = serde_json::to_string(&self.held)?;
+        subprocess::command(NAME, COMMAND, &self.agent_dir)?
+            .arg(format!("--addresses={addresses}"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+    }
+}
+
+/// Kills the process of the agent with this directory. What it has parked stays.
+pub(crate) async fn end(agent_dir: &Path) {
+    for process in subprocess::find(NAME, agent_dir) {
+        process.signal(Signal::KILL);
+        // A killed process parks nothing more, even if it is slow to go.
+        let _ = timeout(KILL_TIMEOUT, process.ended()).await;
+    }
+}
+
+/// The process itself. `addresses` is what the agent has passed.
+///
+/// # Errors
+/// The addresses are malformed, or the kernel refuses a socket. They then move to other nodes.
+pub fn stand_by(agent_dir: &Path, addresses: &str) -> Result<(), AnnounceError> {
+    let addresses: Parked = serde_json::from_str(addresses).map_err(io::Error::from)?;
+    io::stdin().read_to_end(&mut Vec::new())?;
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build()?.block_on(async {
+        let advertisements = PacketSocket::open(packets::ELECTION)?;
+        park(&addresses, &parked_checkpoint(agent_dir)).await;
+        let lifetime = Duration::from_secs(LIFETIME_SECONDS.into());
+        let listening = timeout(lifetime, yield_to_other_nodes(addresses, &advertisements));
+        Ok(listening.await.unwrap_or(Ok(()))?)
+    })
+}
+
+async fn yield_to_other_nodes(mut parked: Parked, advertisements: &PacketSocket) -> io::Result<()> {
+    while !parked.is_empty() {
+        let packet = advertisements.receive().await?;
+        let (_, claims) = packets::parse_advertisement(&packet.payload).unwrap_or_default();
+        for claim in claims.iter().filter(|claim| claim.penalty.is_some()) {
+            if let Some(address) = parked.take(&(packet.link, claim.address)) {
+                unpark(address).await;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! Processes of this binary that outlive the agent. The next agent finds them by their command line, so a full disk changes nothing.
+
+use std::ffi::{OsStr, OsString};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use node_io::{Process, same_file};
+use rustix::process::Pid;
+use tokio::process::Command;
+
+/// The flag that says whose it is.
+const AGENT_DIR: &str = "--agent-dir=";
+
+/// Runs a subcommand of this very binary, whatever is at its path by now. `name` is the first word of the command line.
+pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Result<Command> {
+    let mut owner = OsString::from(AGENT_DIR);
+    owner.push(agent_dir.canonicalize()?);
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg0(name)
+        .arg(subcommand)
+        .arg(owner)
+        .env_clear()
+        .envs(
+            std::env::vars_os()
+                .filter(|(name, _)| name == "LD_LIBRARY_PATH" || name == "XEBEC_PANIC_LOG"),
+        )
+        .current_dir("/")
+        // Ctrl-C in the agent's terminal does not reach it.
+        .process_group(0);
+    Ok(command)
+}
+
+/// The processes with this name of the agent with this directory.
+pub(crate) fn find(name: &str, agent_dir: &Path) -> Vec<Process> {
+    let one = |entry: std::fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let line = std::fs::read(entry.path().join("cmdline")).ok()?;
+        let mut words = line.split(|byte| *byte == 0);
+        words.next().filter(|word| *word == name.as_bytes())?;
+        let named = words.find_map(|word| word.strip_prefix(AGENT_DIR.as_bytes()))?;
+        let named = Path::new(OsStr::from_bytes(named)).strip_prefix("/").ok()?;
+        // Seen from the process's own root: in a container the same path is another folder.
+        let is_ours = same_file(&entry.path().join("root").join(named), agent_dir);
+        is_ours.then(|| Process::of(pid).ok())?
+    };
+    let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    all.filter_map(one).collect()
+}
