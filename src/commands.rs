@@ -88,6 +88,10 @@ pub fn run(cli: Cli) -> Result<()> {
             log_level,
             ..
         } => cluster_dns::run(&cluster_domain, log_level),
+        Command::PoolStandby {
+            agent_dir,
+            addresses,
+        } => Ok(node::pool_standby(&agent_dir, &addresses)?),
         Command::Completion { shell } => completion::script(shell),
         Command::Complete { words } => runtime()?.block_on(completion::names(&words)),
         Command::Version => manual::version(),

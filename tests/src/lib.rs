@@ -8,6 +8,7 @@ mod cluster;
 mod command;
 mod debug_text;
 mod etcd;
+mod firewall;
 mod hosts;
 mod identity_provider;
 mod kubectl;
@@ -28,6 +29,7 @@ pub use cluster::{
 };
 pub use command::{Output, cache, containerd_1_7, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5, python_clients};
+pub use firewall::{Ufw, firewall_commands};
 pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use identity_provider::IdentityProvider;
