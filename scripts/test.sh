@@ -9,9 +9,9 @@ cargo_tool nextest
 # It mostly waits for downloads.
 scripts/setup-tests.sh &
 setup=$!
-XEBEC_SKIPPED=$(mktemp)
-export XEBEC_SKIPPED
-trap 'wait; rm "$XEBEC_SKIPPED"' EXIT
+XEBEC_SKIPPED=$(mktemp) XEBEC_DEBUG_TEXT=$(mktemp)
+export XEBEC_SKIPPED XEBEC_DEBUG_TEXT
+trap 'wait; rm "$XEBEC_SKIPPED" "$XEBEC_DEBUG_TEXT"' EXIT
 echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"
 scripts/build-planted-bugs.sh
@@ -28,6 +28,10 @@ if [ -s "$XEBEC_SKIPPED" ]; then
     sort -u "$XEBEC_SKIPPED" | sed 's/^/    /'
 else
     echo "==> No test was skipped"
+fi
+if [ -s "$XEBEC_DEBUG_TEXT" ]; then
+    echo "==> xebec has shown Rust's debug text, which should be put into words:"
+    sed -n 's/^/    /; 1,40p' "$XEBEC_DEBUG_TEXT"
 fi
 if ! diff <(echo "$host_before") <(scripts/host-state.sh); then
     echo "error: the host changed during the tests (< before, > after); a test that does this belongs in the sandbox (.config/nextest.toml)" >&2

@@ -470,6 +470,7 @@ impl Store {
 
     /// Stops the member and waits until its thread has ended. What was acknowledged is safe with or without it.
     pub async fn shutdown(&self) {
+        const NOT_FLUSHED: &str = "failed to flush the state; the next start replays the log";
         self.hand_over().await;
         self.inner.hub.close();
         self.inner.disk.close();
@@ -488,10 +489,8 @@ impl Store {
         };
         match crate::threads::spawn_blocking(flush).await {
             Ok(Ok(())) => {}
-            other => tracing::warn!(
-                ?other,
-                "failed to flush the state; the next start replays the log"
-            ),
+            Ok(Err(error)) => tracing::warn!(%error, "{NOT_FLUSHED}"),
+            Err(error) => tracing::warn!(%error, "{NOT_FLUSHED}"),
         }
     }
 }

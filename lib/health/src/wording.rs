@@ -37,8 +37,15 @@ pub fn without_debug_text(text: &str) -> Cow<'_, str> {
         text = shorter.into();
     }
     for prefix in PREFIXES {
-        if text.contains(prefix) {
-            text = text.replace(prefix, "").into();
+        // A pod's own words may end in a prefix, as `MyServiceError: ` does.
+        let begins_word = |text: &str, at: usize| !text[..at].ends_with(char::is_alphanumeric);
+        let find = |text: &str| {
+            text.match_indices(prefix)
+                .map(|(at, _)| at)
+                .find(|at| begins_word(text, *at))
+        };
+        while let Some(at) = find(&text) {
+            text.to_mut().replace_range(at..at + prefix.len(), "");
         }
     }
     text
@@ -54,4 +61,15 @@ fn without_first_dump(text: &str) -> Option<String> {
         .strip_prefix(": ")
         .and_then(|rest| rest.strip_prefix(message));
     Some(format!("{before}{}", repeated.unwrap_or(after)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_words_are_removed() {
+        let text = "probe: MyServiceError: x; ServiceError: y";
+        assert_eq!(without_debug_text(text), "probe: MyServiceError: x; y");
+    }
 }

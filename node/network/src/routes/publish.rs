@@ -211,9 +211,13 @@ pub(crate) async fn publish(
         if let Some((mut own, found)) = both {
             own.balancing = balancing.borrow_and_update().clone();
             let outcome = timeout(REQUEST_TIMEOUT, write(&nodes, name, &own, &found)).await;
-            if !matches!(outcome, Ok(Ok(_))) {
+            let error = match outcome {
+                Ok(written) => written.err().map(|error| health::describe(&error)),
+                Err(_) => Some("timed out".to_owned()),
+            };
+            if let Some(error) = error {
                 tracing::warn!(
-                    ?outcome,
+                    error,
                     "failed to update the Node's network annotations or condition; retrying"
                 );
                 sleep(pause).await;

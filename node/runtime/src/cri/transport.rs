@@ -23,7 +23,8 @@ pub(crate) fn connection_broken(cause: &Status) -> Status {
 fn to_status(error: Error) -> Status {
     let status = Status::from_error(error.into());
     match status.code() {
-        Code::Unavailable => status,
+        // Without its source, which a status displays as debug text.
+        Code::Unavailable => Status::unavailable(status.message()),
         _ if status.message() == TimeoutExpired(()).to_string() => deadline_exceeded(),
         _ => connection_broken(&status),
     }
