@@ -110,7 +110,7 @@ use_k3s_volume() {
     grep -q " $K3S_DATA " /proc/mounts || return 0
     # Data that is there already, or a volume that the user has named, comes first.
     [ -z "$(ls -A $DATA)" ] || return 0
-    [ -d $K3S_DATA/xebec ] || grep -Eq "/[0-9a-f]{64}/_data $DATA " /proc/self/mountinfo || return 0
+    grep -Eq "/[0-9a-f]{64}/_data $DATA " /proc/self/mountinfo || return 0
     if [ -d $K3S_DATA/server/db ] && [ ! -d $K3S_DATA/xebec ]; then
         echo "warning: $K3S_DATA holds a cluster of k3s, which is left alone: 'xebec import' takes one over" >&2
     fi

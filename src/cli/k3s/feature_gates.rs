@@ -7,6 +7,12 @@ use crate::cli::boolean;
 /// Lines of `NAME=BOOL`. These are facts of Kubernetes (Apache-2.0), written by `scripts/generate-feature-gates.py`.
 const DEFAULTS: &str = include_str!("feature-gates.txt");
 
+/// Gates that are switched on in order to forbid something.
+const RESTRICTING: [&str; 2] = [
+    "KubeletRegistrationGetOnExistsOnly",
+    "ManifestBasedAdmissionControlConfig",
+];
+
 /// Why an item of the list cannot be followed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Rejection<'a> {
@@ -21,9 +27,13 @@ pub enum Rejection<'a> {
 }
 
 impl Rejection<'_> {
-    /// A gate may be switched off for security. One that stays off only lacks its feature.
+    /// A gate may be switched off for security. One that stays off only lacks its feature, unless that is a restriction.
     pub fn ends_the_start(&self) -> bool {
-        matches!(self, Self::Malformed(_) | Self::FixedOn(_))
+        match self {
+            Self::Malformed(_) | Self::FixedOn(_) => true,
+            Self::FixedOff(name) => RESTRICTING.contains(name),
+            Self::Unknown(_) => false,
+        }
     }
 }
 

@@ -69,6 +69,7 @@ const BORDER: &[(&str, Outcome)] = &[
     ("kube-proxy-arg: [proxy-mode=ipvs, ipvs-scheduler=lc, conntrack-max-per-core=0, iptables-sync-period=1m]", Warns),
     ("kube-apiserver-arg: [feature-gates=HPAScaleToZero=true]", Warns),
     ("kube-apiserver-arg: [feature-gates=WatchList=false]", Refused),
+    ("kube-apiserver-arg: [feature-gates=ManifestBasedAdmissionControlConfig=true]", Refused),
     ("kube-apiserver-arg: [runtime-config=batch/v1=false]", Refused),
     ("kube-apiserver-arg: [tls-min-version=VersionTLS13]", Refused),
     ("kubelet-arg: [topology-manager-policy=best-effort]", Warns),
