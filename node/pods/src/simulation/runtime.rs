@@ -162,8 +162,8 @@ impl Runtime for World {
             // An urgent eviction kills the sandbox's process. containerd then confirms the stop before it has recorded the exit.
             let uid = state.sandboxes.get(id).map(|s| &s.labels[POD_UID]);
             let subject = uid.and_then(|uid| state.pods.get(uid));
-            let is_killed = subject.is_some_and(|subject| subject.must_end && subject.grace == 0);
-            if !(is_killed && state.chance(30)) {
+            let is_killed = subject.is_some_and(|subject| subject.must_end);
+            if !(is_killed && state.chance(50)) {
                 state.end_sandbox(id);
             }
             Ok(())
