@@ -211,8 +211,8 @@ pub(crate) async fn publish(
         if let Some((mut own, found)) = both {
             own.balancing = balancing.borrow_and_update().clone();
             let outcome = timeout(REQUEST_TIMEOUT, write(&nodes, name, &own, &found)).await;
-            let error = match outcome {
-                Ok(written) => written.err().map(|error| health::describe(&error)),
+            let error = match &outcome {
+                Ok(written) => written.as_ref().err().map(|error| health::describe(error)),
                 Err(_) => Some("timed out".to_owned()),
             };
             if let Some(error) = error {
