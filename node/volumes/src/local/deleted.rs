@@ -155,11 +155,13 @@ fn warn(status: &Status) {
 
 /// Frees the blocks of an image that hold no data.
 fn release_unused(image: &Path, description: &Description) -> Result<()> {
-    image::release_unwritten(image).map_err(folder::failed(image))?;
-    match &description.fs_type {
-        Some(name) if description.used => filesystem::kind(name)?.discard_free_blocks(image),
-        _ => Ok(()),
-    }
+    let free = match &description.fs_type {
+        Some(name) if description.used => filesystem::kind(name)?.free_ranges(image),
+        _ => Ok(Vec::new()),
+    };
+    image::release_unused(image, free.as_deref().unwrap_or_default())
+        .map_err(folder::failed(image))?;
+    free.map(drop)
 }
 
 impl Node {

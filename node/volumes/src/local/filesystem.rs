@@ -3,6 +3,7 @@
 //! It must not know where images are stored or who uses them.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -122,13 +123,13 @@ impl Kind {
         Ok(false)
     }
 
-    /// Gives the blocks of deleted files back to the host. Nobody may have the file system mounted. xfs has no tool for that.
-    pub(super) fn discard_free_blocks(&self, image: &Path) -> Result<()> {
+    /// The byte ranges that the file system does not use. None are known for xfs. Nobody may have it mounted.
+    pub(super) fn free_ranges(&self, image: &Path) -> Result<Vec<Range<u64>>> {
         if self.name != "ext4" {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        // e2fsck discards nothing unless it has found the whole file system consistent.
-        check(&lock(image)?, &["-f", "-p", "-E", "discard", text(image)?])
+        let _locked = lock(image)?;
+        Ok(free_ranges_in(&run("dumpe2fs", &[text(image)?])?).unwrap_or_default())
     }
 
     /// Whether the file has space for more than the file system counts as its own.
@@ -198,6 +199,34 @@ fn check(locked: &File, arguments: &[&str]) -> Result<()> {
     }
 }
 
+/// Reads the output of dumpe2fs. None unless the file system was unmounted cleanly: its journal may hold blocks that look free.
+fn free_ranges_in(dump: &str) -> Option<Vec<Range<u64>>> {
+    let field = |name| {
+        dump.lines()
+            .find_map(|line| line.strip_prefix(name))
+            .map(str::trim)
+    };
+    if field("Filesystem state:")? != "clean"
+        || field("Filesystem features:")?.contains("needs_recovery")
+    {
+        return None;
+    }
+    let block_bytes: u64 = field("Block size:")?.parse().ok()?;
+    let groups = dump
+        .lines()
+        .filter_map(|line| line.strip_prefix("  Free blocks:"));
+    let ranges = groups.flat_map(|list| list.split(',')).map(str::trim);
+    let bytes = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
+        Some(first * block_bytes..(last + 1) * block_bytes)
+    };
+    ranges
+        .filter(|range| !range.is_empty())
+        .map(bytes)
+        .collect()
+}
+
 fn little_endian(bytes: &[u8], at: usize) -> Option<u64> {
     let four = bytes.get(at..at + 4)?.try_into().ok()?;
     Some(u32::from_le_bytes(four).into())
@@ -241,6 +270,19 @@ mod tests {
             refused.message(),
             "fsType \"btrfs\" is not possible: ext4 or xfs"
         );
+    }
+
+    #[test]
+    fn only_a_clean_file_system_has_free_ranges() {
+        let dump = "Filesystem features:  extent\nFilesystem state:  clean\nFree blocks:  3\nBlock size:  10\n\
+                    Group 0:\n  Free blocks: 2-3, 7\nGroup 1:\n  Free blocks: \n";
+        assert_eq!(free_ranges_in(dump), Some(vec![20..40, 70..80]));
+        for (clean, unclean) in [
+            ("extent", "extent needs_recovery"),
+            ("clean", "clean with errors"),
+        ] {
+            assert_eq!(free_ranges_in(&dump.replace(clean, unclean)), None);
+        }
     }
 
     /// Each is made as its row says, and found to be as large as its file.

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -52,10 +53,14 @@ pub(super) fn reserve(
     file.sync_all().map_err(failed)
 }
 
-/// Gives back the reserved blocks that were never written. The file keeps its size and its content. No loop device may have it.
-pub(super) fn release_unwritten(image: &Path) -> io::Result<()> {
+/// Gives back the blocks in `free`, and those that were never written. The file keeps its size. No loop device may have it.
+pub(super) fn release_unused(image: &Path, free: &[Range<u64>]) -> io::Result<()> {
     let file = File::options().write(true).open(image)?;
     file.sync_all()?;
+    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    for range in free {
+        fallocate(&file, punch, range.start, range.end - range.start)?;
+    }
     let size = file.metadata()?.len();
     let mut position = 0;
     while position < size {
@@ -66,7 +71,6 @@ pub(super) fn release_unwritten(image: &Path) -> io::Result<()> {
             end => end?,
         };
         if start < position {
-            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(&file, punch, start, position - start)?;
         }
     }
