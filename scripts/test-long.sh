@@ -40,7 +40,7 @@ run_part() {
         return $status
         ;;
     install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
-    reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" --no-capture ;;
+    reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
     migrate) scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
     clients) scripts/setup-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;
     tenants)

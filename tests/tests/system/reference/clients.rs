@@ -17,7 +17,7 @@ use super::programs::{DATABASE_NAMESPACE, DATABASE_NODE};
 use super::site::{DATABASE_ADDRESS, ECHO_ADDRESS, MACHINES, Site};
 use super::{TIMEOUT, gitops};
 
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_secs(1);
 /// A response that takes longer is a failure.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 

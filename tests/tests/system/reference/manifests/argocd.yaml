@@ -88,6 +88,7 @@ spec:
       containers:
       - name: redis
         image: reference/redis:1
+        resources: {requests: {cpu: 100m}}
         command: [redis-server, --save, "", --protected-mode, "no"]
         readinessProbe: {tcpSocket: {port: 6379}, periodSeconds: 3, timeoutSeconds: 10}
 ---
@@ -110,6 +111,7 @@ spec:
       containers:
       - name: repo-server
         image: reference/argocd:1
+        resources: {requests: {cpu: 100m}}
         command: [argocd, --redis=argocd-redis:6379]
         env:
         - {name: ARGOCD_BINARY_NAME, value: argocd-repo-server}
@@ -133,6 +135,7 @@ spec:
       containers:
       - name: controller
         image: reference/argocd:1
+        resources: {requests: {cpu: 100m}}
         command: [argocd, --redis=argocd-redis:6379, --repo-server=argocd-repo-server:8081]
         env: [{name: ARGOCD_BINARY_NAME, value: argocd-application-controller}]
         readinessProbe: {httpGet: {port: 8082, path: /healthz}, periodSeconds: 3, timeoutSeconds: 10}

@@ -1,4 +1,5 @@
 # A pod on each node that responds with the node's name over TCP and UDP, and looks up a name when it is asked to.
+# The machines share their cgroups. Like all programs, it requests CPU, so that the pods of the full node cannot starve it.
 apiVersion: v1
 kind: Namespace
 metadata: {name: echo}
@@ -24,18 +25,21 @@ spec:
       containers:
       - name: tcp
         image: reference/socat:1
-        command: [socat, "TCP-LISTEN:7,fork,reuseaddr,backlog=100", "EXEC:sh /scripts/tcp"]
+        resources: {requests: {cpu: 100m}}
+        command: [socat, "TCP-LISTEN:7,fork,reuseaddr,backlog=100", "EXEC:sh /scripts/tcp,nofork"]
         env: &env [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         volumeMounts: &mounts [{name: scripts, mountPath: /scripts}]
         readinessProbe: {tcpSocket: {port: 7}, periodSeconds: 3, timeoutSeconds: 10}
       - name: udp
         image: reference/socat:1
+        resources: {requests: {cpu: 100m}}
         command: [socat, -t10, "UDP-RECVFROM:7,fork", "EXEC:sh /scripts/udp"]
         env: *env
         volumeMounts: *mounts
       - name: lookup
         image: reference/socat:1
-        command: [socat, -t10, "TCP-LISTEN:53,fork,reuseaddr", "EXEC:sh /scripts/lookup"]
+        resources: {requests: {cpu: 100m}}
+        command: [socat, -t10, "TCP-LISTEN:53,fork,reuseaddr", "EXEC:sh /scripts/lookup,nofork"]
         volumeMounts: *mounts
       volumes: [{name: scripts, configMap: {name: echo}}]
 ---

@@ -81,6 +81,7 @@ spec:
       containers:
       - name: prometheus
         image: reference/prometheus:1
+        resources: {requests: {cpu: 100m}}
         command: [prometheus, --config.file=/config/prometheus.yml, --storage.tsdb.path=/data, --rules.alert.resend-delay=5s]
         startupProbe: {httpGet: {port: 9090, path: /-/ready}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 100}
         readinessProbe: {httpGet: {port: 9090, path: /-/ready}, timeoutSeconds: 10}
@@ -108,6 +109,7 @@ spec:
       containers:
       - name: alertmanager
         image: reference/alertmanager:1
+        resources: {requests: {cpu: 100m}}
         command: [prometheus-alertmanager, --config.file=/config/alertmanager.yml, --storage.path=/tmp, --cluster.listen-address=]
         readinessProbe: {httpGet: {port: 9093, path: /-/ready}, periodSeconds: 3, timeoutSeconds: 10}
         volumeMounts: [{name: config, mountPath: /config}]
@@ -128,5 +130,6 @@ spec:
       containers:
       - name: node-exporter
         image: reference/node-exporter:1
+        resources: {requests: {cpu: 100m}}
         command: [prometheus-node-exporter, --collector.disable-defaults, --collector.cpu, --collector.meminfo, --collector.netdev]
         readinessProbe: {httpGet: {port: 9100}, periodSeconds: 5, timeoutSeconds: 10}

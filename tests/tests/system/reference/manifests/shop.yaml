@@ -17,6 +17,7 @@ spec:
       containers:
       - name: web
         image: xebec-example:1
+        resources: {requests: {cpu: 100m}}
         command: [httpd, -f, -p, "8080", -h, /www]
         readinessProbe: {httpGet: {port: 8080}, periodSeconds: 3, timeoutSeconds: 10}
         volumeMounts: [{name: pages, mountPath: /www}]

@@ -40,6 +40,7 @@ spec:
       containers:
       - name: postgresql
         image: reference/postgresql:1
+        resources: {requests: {cpu: 100m}}
         command: [sh, /release/start]
         env: [{name: PATH, value: "/usr/lib/postgresql/15/bin:/bin"}]
         startupProbe: {exec: {command: [pg_isready, -h, 127.0.0.1, -U, postgres]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 100}
