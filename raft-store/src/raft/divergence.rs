@@ -110,7 +110,8 @@ mod tests {
             acknowledged: 15,
         });
         let diverged = |index| Some(Finding::Diverged { index });
-        for (case, term, committed, last, matched, expected) in [
+        #[rustfmt::skip]
+        let cases = [
             ("equal", 4, (4, 19, 7), (4, 20, 7), 20, None),
             ("far behind", 1, (1, 2, 7), (1, 3, 7), 0, None),
             ("an uncommitted tail", 3, (2, 9, 7), (3, 30, 8), 0, None),
@@ -118,48 +119,14 @@ mod tests {
             ("reverted", 2, (2, 8, 7), (2, 9, 7), 15, reverted),
             ("both", 2, (2, 12, 7), (2, 12, 7), 15, diverged(12)),
             ("another term", 2, (2, 12, 7), (2, 12, 7), 0, diverged(12)),
-            (
-                "a later term than what is purged",
-                3,
-                (3, 2, 7),
-                (3, 2, 7),
-                0,
-                diverged(2),
-            ),
-            (
-                "more of a purged term",
-                1,
-                (1, 4, 7),
-                (1, 4, 7),
-                0,
-                diverged(4),
-            ),
-            (
-                "a purged term too early",
-                2,
-                (2, 3, 7),
-                (2, 3, 7),
-                0,
-                diverged(3),
-            ),
+            ("a later term than what is purged", 3, (3, 2, 7), (3, 2, 7), 0, diverged(2)),
+            ("more of a purged term", 1, (1, 4, 7), (1, 4, 7), 0, diverged(4)),
+            ("a purged term too early", 2, (2, 3, 7), (2, 3, 7), 0, diverged(3)),
             ("ahead", 2, (2, 25, 7), (2, 25, 7), 0, diverged(25)),
-            (
-                "the same id again",
-                4,
-                (4, 12, 8),
-                (4, 12, 8),
-                0,
-                diverged(12),
-            ),
-            (
-                "more of the leader's term",
-                4,
-                (2, 9, 7),
-                (4, 25, 8),
-                0,
-                diverged(25),
-            ),
-        ] {
+            ("the same id again", 4, (4, 12, 8), (4, 12, 8), 0, diverged(12)),
+            ("more of the leader's term", 4, (2, 9, 7), (4, 25, 8), 0, diverged(25)),
+        ];
+        for (case, term, committed, last, matched, expected) in cases {
             let follower = LogSummary {
                 vote: Some(Vote::new_committed(term, 1)),
                 committed: Some(mark(committed)),
