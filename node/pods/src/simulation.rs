@@ -103,7 +103,7 @@ fn planted_faults_are_found() {
         (Fault::ProbesInLockstep, invariants::PROBES_KEEP_PHASE),
         (Fault::IgnoredPredecessor, invariants::SUCCESSOR_WAITS),
         (Fault::RepeatedPreStop, invariants::PRE_STOP_ONCE),
-        (Fault::TrustedSandboxStop, invariants::CONVERGES),
+        (Fault::TrustedSandboxStop, invariants::NOTHING_TAKEN),
     ] {
         PLANTED.set(Some(fault));
         let seed = (0..2000).find(|seed| {

@@ -11,6 +11,7 @@ use super::node::memory_limit;
 use super::world::{Process, State, Subject};
 
 pub(super) const NOTHING_LEFT: &str = "nothing is left behind";
+pub(super) const NOTHING_TAKEN: &str = "nothing is taken from a running pod";
 pub(super) const RESTARTS_OFFLINE: &str = "containers restart without masters and ConfigMaps";
 pub(super) const CONVERGES: &str = "pods and their statuses converge";
 pub(super) const SUCCESS_IS_REAL: &str = "a pod succeeds only if its containers have completed";

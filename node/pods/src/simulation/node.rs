@@ -44,7 +44,7 @@ impl World {
         let state = &mut *self.state();
         state.require(
             state.is_stopped(uid),
-            "nothing is taken from a running pod",
+            super::invariants::NOTHING_TAKEN,
             kind,
         );
         state.held.remove(&(uid.into(), kind));
