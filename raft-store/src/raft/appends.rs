@@ -13,6 +13,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::candidacy::reported_vote;
 use super::commit_notice::Notices;
 use super::types::{LogId, TypeConfig};
 use super::verifier::{Unverified, Verifier};
@@ -143,6 +144,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             .then(|| repeat(connection.clone(), body.clone(), self.link.timers.heartbeat));
         let call = connection.start(Kind::Append, body);
         let heartbeat = heartbeat.then(|| (self.link.clone(), Instant::now()));
+        let (leader, peer) = (request.vote.leader_id, self.link.id);
         let response = async move {
             let response = match repeat {
                 Some(repeat) => select(call?, pin!(repeat)).await.factor_first().0?,
@@ -151,7 +153,14 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             if let Some((link, begun)) = heartbeat {
                 link.note_round_trip(begun.elapsed());
             }
-            appended(response, previous, last)
+            Ok(
+                appended(response, previous, last)?.map_err(|error| match error {
+                    StreamAppendError::HigherVote(vote) => StreamAppendError::HigherVote(
+                        reported_vote(vote, leader.voted_for, leader.term, peer),
+                    ),
+                    other => other,
+                }),
+            )
         };
         self.under_way.push_back(response.boxed());
         Ok(())

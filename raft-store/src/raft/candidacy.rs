@@ -68,6 +68,18 @@ impl Candidacy {
     }
 }
 
+/// The vote of `peer`, as the member `me` must take it, which asked while it was in `term`.
+///
+/// A peer that restarts has the vote that it promised, also if the candidate never asked for it. openraft takes a later vote for
+/// itself to be its own candidacy, so a leader would neither step down nor reach that peer again. Only the term is passed on,
+/// as a vote for the peer, which can no longer stand in that term.
+pub fn reported_vote(vote: Vote, me: u64, term: u64, peer: u64) -> Vote {
+    match vote.leader_id.voted_for == me && vote.leader_id.term > term {
+        true => Vote::new(vote.leader_id.term, peer),
+        false => vote,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,5 +109,15 @@ mod tests {
         assert!(!stalled.support(&request));
         tokio::time::advance(limits::LONGEST_CANDIDACY).await;
         assert!(stalled.support(&request));
+    }
+
+    #[test]
+    fn a_vote_that_was_never_asked_for_passes_on_only_its_term() {
+        let taken = |vote| reported_vote(vote, 1, 3, 2);
+        assert_eq!(taken(Vote::new(4, 1)), Vote::new(4, 2));
+        assert_eq!(taken(Vote::new_committed(4, 1)), Vote::new(4, 2));
+        for vote in [Vote::new(3, 1), Vote::new_committed(3, 1), Vote::new(4, 5)] {
+            assert_eq!(taken(vote), vote);
+        }
     }
 }

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::appends::Appends;
-use super::candidacy::Candidacy;
+use super::candidacy::{Candidacy, reported_vote};
 use super::snapshot::{RaftSnapshot, StateSnapshot};
 use super::transfer;
 use super::types::{MemberInfo, TypeConfig, Vote};
@@ -80,6 +80,11 @@ struct CallerAndTarget {
 }
 
 impl CallerAndTarget {
+    /// The target's vote in its response to a request that the caller made in `term`.
+    fn vote(self, vote: Vote, term: u64) -> Vote {
+        reported_vote(vote, self.from, term, self.to)
+    }
+
     fn error(self, error: &PeerError, timeout: Duration) -> RPCError<C> {
         match error {
             PeerError::Timeout => Timeout {
@@ -135,7 +140,13 @@ impl RaftNetworkV2<C> for Peer {
         let (body, timeout) = (encode_append(&request), option.hard_ttl());
         let response = self.link.call(Kind::Append, body, timeout).await;
         let response = response.map_err(|error| self.ends().error(&error, timeout))?;
-        decode_append_response(response).map_err(|error| NetworkError::from_string(error).into())
+        let ends = self.ends();
+        match decode_append_response(response).map_err(NetworkError::from_string)? {
+            AppendEntriesResponse::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(
+                ends.vote(vote, request.vote.leader_id.term),
+            )),
+            response => Ok(response),
+        }
     }
 
     fn stream_append<'s, S>(
@@ -160,7 +171,9 @@ impl RaftNetworkV2<C> for Peer {
 
     async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>> {
         self.candidacy.begin();
-        self.ask(Kind::Vote, &request, &option).await
+        let mut response: VoteResponse<C> = self.ask(Kind::Vote, &request, &option).await?;
+        response.vote = self.ends().vote(response.vote, request.vote.leader_id.term);
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -168,7 +181,11 @@ impl RaftNetworkV2<C> for Peer {
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<C>> {
-        self.ask(Kind::PreVote, &request, &option).await
+        let mut response: VoteResponse<C> = self.ask(Kind::PreVote, &request, &option).await?;
+        // A pre-vote names the next term.
+        let term = request.vote.leader_id.term.saturating_sub(1);
+        response.vote = self.ends().vote(response.vote, term);
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -181,17 +198,19 @@ impl RaftNetworkV2<C> for Peer {
         let Some(source) = snapshot.snapshot.source() else {
             return Err(Unreachable::from_string("the state is not loaded yet").into());
         };
-        tokio::select! {
+        let response = tokio::select! {
             sent = transfer::send(&self.link, &self.verifier, vote, source) => sent.map_err(|error| {
                 let member = format!("{:x}", self.link.id);
                 match &error {
                     PeerError::Failed(Error::NoSpace) => tracing::warn!(member, "a peer lacks the disk space for a snapshot"),
                     error => tracing::warn!(member, %error, "failed to send a snapshot to a peer"),
                 }
-                self.ends().error(&error, option.hard_ttl()).into()
-            }),
-            closed = cancel => Err(closed.into()),
-        }
+                self.ends().error(&error, option.hard_ttl())
+            })?,
+            closed = cancel => return Err(closed.into()),
+        };
+        let theirs = self.ends().vote(response.vote, vote.leader_id.term);
+        Ok(SnapshotResponse::new(theirs))
     }
 
     async fn transfer_leader(
