@@ -2,6 +2,7 @@
 //!
 //! A start that finds the marker begins the repair again, so no step has to survive a crash half done.
 
+mod dispute;
 mod inspect;
 pub mod policy;
 mod waiting;

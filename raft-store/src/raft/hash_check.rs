@@ -81,10 +81,12 @@ impl HashCheck {
     pub async fn run(&self, interval: Option<Duration>) {
         let own = &self.prober.integrity;
         let Some(interval) = interval else {
+            own.set_disputed(false).await;
             own.verified.send_replace(true);
             return std::future::pending().await;
         };
         if self.prober.peers.roster().incarnations.len() == 1 {
+            own.set_disputed(false).await;
             own.verified.send_replace(true);
             sleep(interval).await;
         }
@@ -128,7 +130,7 @@ impl HashCheck {
         let revision = view.horizon.revision;
         let outcome = self.compare(view).await;
         match &outcome {
-            Ok(Outcome::Confirmed) => own.hash_mismatch.store(false, Ordering::Relaxed),
+            Ok(Outcome::Confirmed) => own.set_disputed(false).await,
             Ok(Outcome::Outvoted) if planted(Bug::KeepDiverged) || planted(Bug::NoDefences) => {}
             Ok(Outcome::Outvoted) => own.end_for_repair(
                 Defect::Wrong,
@@ -141,7 +143,7 @@ impl HashCheck {
                     revision,
                     "the members' hashes differ, and no majority shows which is right"
                 );
-                own.hash_mismatch.store(true, Ordering::Relaxed);
+                own.set_disputed(true).await;
             }
             Ok(Outcome::Unknown) => {}
             // The engine remembers damage, and the watchdog acts on it.

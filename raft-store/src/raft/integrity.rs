@@ -49,11 +49,11 @@ impl Integrity {
         Self {
             log,
             disk,
+            hash_mismatch: AtomicBool::new(repairs.has_dispute()),
             repairs,
             process: rand::random(),
             peer_urls,
             may_move: config.peer_urls_may_change,
-            hash_mismatch: AtomicBool::new(false),
             damage: Mutex::default(),
             known_committed: Mutex::default(),
             verified: watch::Sender::new(false),
@@ -129,6 +129,19 @@ impl Integrity {
             last: self.log.last().max(committed).map(mark),
             repair_number: self.repairs.number(),
             may_move: self.may_move,
+        }
+    }
+
+    /// Sets [`Self::hash_mismatch`], also for the next start.
+    pub async fn set_disputed(&self, is_disputed: bool) {
+        let was_disputed = self.hash_mismatch.swap(is_disputed, Ordering::Relaxed);
+        // A dispute is written after each comparison, in case the disk was full before.
+        if !is_disputed && !was_disputed {
+            return;
+        }
+        let repairs = self.repairs.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || repairs.record_dispute(is_disputed)).await {
+            tracing::warn!(%error, "failed to record whether the members' hashes differ");
         }
     }
 

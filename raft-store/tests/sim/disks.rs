@@ -392,7 +392,16 @@ pub fn dispute(world: &mut World) {
     world.require_health(right, wrong, "disputes the hash", |health| {
         health.hash_mismatch
     });
-    world.switch_on(third);
+    for at in [wrong, right] {
+        let record = world.data(at).join("state/dispute.json");
+        world.require("the dispute is recorded", |_| record.exists());
+    }
+    // After a restart, the third member asks for its copy before any hashes are compared.
+    world.switch_off(wrong);
+    world.switch_off(right);
+    for at in [third, wrong, right] {
+        world.switch_on(at);
+    }
     world.pass(15_000);
     assert!(
         !world.data(third).join("lost+found").exists(),
