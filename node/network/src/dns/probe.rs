@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::select_ok;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How long one query may take, and how many are sent.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,9 +58,12 @@ pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeE
             Box::pin(ask(&own, &query)),
             Box::pin(ask(&loopback, &query)),
         ]);
-        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, either).await {
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        if let Ok(Ok(_)) = timeout_at(deadline, either).await {
             return Ok(());
         }
+        // A refusal comes at once, from a Service's rule that may be about to change. The process gets the whole time.
+        sleep_until(deadline).await;
     }
     // The address may have gone meanwhile.
     connect(address).map_err(|source| ProbeError::NoAddress { address, source })?;
