@@ -1,6 +1,6 @@
 //! The file that records a dispute about hashes, so that a restart gives no member a copy of the data before the next comparison.
 //!
-//! It lies in the folder of the disputed state, and so goes when a repair replaces that. Older versions would refuse it in the
+//! It is stored in the folder of the disputed state, so a repair removes it. Older versions would refuse it in the
 //! data directory itself. It holds the member's id, because a reset gives the state to another member.
 
 use std::path::PathBuf;

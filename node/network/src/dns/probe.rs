@@ -62,7 +62,7 @@ pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeE
         if let Ok(Ok(_)) = timeout_at(deadline, either).await {
             return Ok(());
         }
-        // A refusal comes at once, from a Service's rule that may be about to change. The process gets the whole time.
+        // A rejection comes at once, from a Service's rule that may be about to change. The process gets the whole time.
         sleep_until(deadline).await;
     }
     // The address may have gone meanwhile.
