@@ -34,7 +34,8 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
         return;
     }
     let parking = async {
-        checkpoint.save(addresses)?;
+        let (file, saved) = (checkpoint.clone(), addresses.clone());
+        tokio::task::spawn_blocking(move || file.save(&saved)).await??;
         let netlink = connect().map_err(std::io::Error::other)?;
         for address in addresses {
             let added = request(&netlink, *address).replace().execute().await;
@@ -57,12 +58,13 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
 pub(crate) async fn take_parked(checkpoint: &Checkpoint) -> Parked {
     let mut taken = Parked::new();
     if let Some(saved) = checkpoint.load::<Parked>() {
+        // The disk may be slow, so this comes while the kernel still responds for the addresses.
+        checkpoint.remove();
         for address in saved {
             if unpark(address).await {
                 taken.insert(address);
             }
         }
-        checkpoint.remove();
     }
     taken
 }

@@ -65,9 +65,19 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
     if let Some(outcome) = stop.run_until_cancelled(serving).await {
         return outcome;
     }
-    let held = announcer.as_ref().map(Announcer::forwarded);
-    let held = held.unwrap_or_default();
-    park(&held, &pool.parked).await;
+    let Some(mut announcer) = announcer else {
+        return Ok(());
+    };
+    let held = announcer.forwarded();
+    // Parking begins with a sync of the disk, and one probe without a response gives an address to another node.
+    let responding = async {
+        while announcer.serve_until_links_change().await.is_ok() {}
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = park(&held, &pool.parked) => {}
+        () = responding => {}
+    }
     Ok(())
 }
 
