@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -244,7 +244,7 @@ impl Cluster {
     pub async fn abort(&mut self, at: usize) {
         let store = self.members[at].take().expect("it runs");
         drop(store);
-        self.await_closed(at).await;
+        await_closed(&self.configs[at].data_dir).await;
     }
 
     /// Ends all members, so that none is at work when the process ends.
@@ -258,15 +258,7 @@ impl Cluster {
         let store = self.members[at].take().expect("it runs");
         within(store.shutdown()).await;
         drop(store);
-        self.await_closed(at).await;
-    }
-
-    /// Until the directory's lock is free.
-    async fn await_closed(&self, at: usize) {
-        let lock = self.configs[at].data_dir.join("LOCK");
-        let file = std::fs::File::open(lock).unwrap();
-        let closed = tokio::task::spawn_blocking(move || file.lock());
-        within(closed).await.unwrap().unwrap();
+        await_closed(&self.configs[at].data_dir).await;
     }
 
     pub fn member(&self, at: usize) -> &Store {
@@ -313,6 +305,13 @@ impl Cluster {
         }
         assert_eq!(hashes.len(), 1, "the members differ");
     }
+}
+
+/// Waits until the lock of a data directory is free.
+pub async fn await_closed(data_dir: &Path) {
+    let file = std::fs::File::open(data_dir.join("LOCK")).unwrap();
+    let closed = tokio::task::spawn_blocking(move || file.lock());
+    within(closed).await.unwrap().unwrap();
 }
 
 /// Opens a member; one of the same directory may still be closing in this process.

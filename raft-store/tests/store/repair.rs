@@ -123,6 +123,8 @@ async fn a_founder_whose_first_start_failed_under_an_older_version_starts() {
     let mut config = Config::new(dir.path());
     config.listen_peer_urls = vec!["no address".to_owned()];
     Store::open(config).await.unwrap_err();
+    // The Raft thread reports the error first, and releases the lock when it ends.
+    await_closed(dir.path()).await;
     fs::remove_file(dir.path().join("log/empty.head")).unwrap();
     open(&Config::new(dir.path())).await.shutdown().await;
 }
