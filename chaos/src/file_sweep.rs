@@ -92,6 +92,10 @@ impl Sweep {
         files::copy(&sweep.cluster.members[0].data(), &sweep.older())?;
         sweep.cluster.start_all()?;
         sweep.write(args.megabytes << 20).await?;
+        // A member that is behind would be a second fault: with a reverted one it forms a majority without the last writes (ADR 0095).
+        for at in 0..members {
+            ensure!(sweep.serves(at).await?, "member {at} does not catch up");
+        }
         sweep.kill_all().await?;
         for at in 0..members {
             files::copy(&sweep.cluster.members[at].data(), &sweep.saved(at))?;
