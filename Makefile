@@ -25,7 +25,7 @@ TARGETS_quick = --workspace --test tidy
 root:
 	@[ "$$(id -u)" = 0 ] || { echo "error: this runs containers and needs root. Try: sudo make $(MAKECMDGOALS)" >&2; exit 1; }
 	@echo "==> This installs missing packages, builds in $(HOME)/.cache/xebec, and runs nodes on this machine."
-	@echo "    A node adds a bridge and firewall rules, and sets sysctls until the next reboot: docs/development.md#what-changes-on-the-machine"
+	@echo "    A node adds a bridge and firewall rules, and sets sysctls until the next reboot: docs/development/README.md#what-changes-on-the-machine"
 
 up: root build kubectl images
 	@scripts/up.sh

@@ -8,6 +8,7 @@ install -D -m 644 -t "$tree/lib/systemd/system" packaging/systemd/*.service
 (cd packaging && find examples monitoring -type f -exec install -D -m 644 {} "$tree/share/xebec/{}" \;)
 install -D -m 644 -t "$tree/share/doc/xebec" README.md CHANGELOG.md LICENSE NOTICE
 install -D -m 644 -t "$tree/share/doc/xebec/docs" docs/*.md
+install -D -m 644 -t "$tree/share/doc/xebec/docs/datastore" docs/datastore/*.md
 xebec completion bash | put share/bash-completion/completions/xebec
 xebec completion zsh | put share/zsh/site-functions/_xebec
 xebec completion fish | put share/fish/vendor_completions.d/xebec.fish

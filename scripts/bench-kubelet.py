@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the node agent beside the kubelet; see docs/benchmarks.md. As root:
+"""Measures the node agent beside the kubelet; see docs/development/benchmarks.md. As root:
 
     scripts/sandbox.sh scripts/bench-kubelet.py XEBEC [KUBELET] [--pods 110] [--rest 120]
 

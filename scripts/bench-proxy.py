@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the service proxy beside kube-proxy; see docs/benchmarks.md. As root:
+"""Measures the service proxy beside kube-proxy; see docs/development/benchmarks.md. As root:
 
     scripts/sandbox.sh scripts/bench-proxy.py XEBEC [KUBE_PROXY] [--services 5000] [--changes 20]
 

@@ -24,7 +24,7 @@ host_before=$(scripts/host-state.sh)
 cargo nextest run --cargo-profile quick "${TEST_TARGETS[@]}" --no-fail-fast "$@" || status=$?
 
 if [ -s "$XEBEC_SKIPPED" ]; then
-    echo "==> These tests were skipped, or a part of each (docs/development.md#skipped-tests):"
+    echo "==> These tests were skipped, or a part of each (docs/development/README.md#skipped-tests):"
     sort -u "$XEBEC_SKIPPED" | sed 's/^/    /'
 else
     echo "==> No test was skipped"

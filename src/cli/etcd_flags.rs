@@ -1,6 +1,6 @@
 //! Flags of etcd 3.4 to 3.7 that `xebec store` knows and has no use for: one row each, with what becomes of it.
 //!
-//! Flags that mean something here are fields of `StoreArgs`. `docs/etcd-differences.md` shows this table; a test compares them.
+//! Flags that mean something here are fields of `StoreArgs`. `docs/datastore/etcd-differences.md` shows this table; a test compares them.
 
 /// What follows a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -350,14 +350,17 @@ mod tests {
 
     #[test]
     fn the_page_shows_this_table() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/etcd-differences.md");
+        let page = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/docs/datastore/etcd-differences.md"
+        );
         let page = std::fs::read_to_string(page).unwrap();
         let shown = page.lines().filter(|line| line.starts_with("| --"));
         let shown: String = shown.map(|line| format!("{line}\n")).collect();
         let wanted = table();
         assert_eq!(
             shown, wanted,
-            "the rows of docs/etcd-differences.md should be:\n{wanted}"
+            "the rows of docs/datastore/etcd-differences.md should be:\n{wanted}"
         );
     }
 }

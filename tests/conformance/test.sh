@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs Kubernetes' conformance specs against three masters, each with a node. Run by `make test-long PARTS=conformance`;
-# docs/development.md describes the variables.
+# docs/development/README.md describes the variables.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh

@@ -35,7 +35,9 @@ pub use hosts::{Host, Network};
 pub use identity_provider::IdentityProvider;
 pub use kubectl::{Kubectl, kubectls};
 pub use machine::{Machine, ready_nodes, token, xebec};
-pub use pages::{bare, block, no_procedure_left_out, nothing_left_out};
+pub use pages::{
+    bare, block, no_procedure_left_out, no_witness_command_left_out, nothing_left_out,
+};
 pub use process::Process;
 pub use sandbox::ensure_root_in_sandbox;
 pub use store_cluster::{StoreCluster, StoreMember};

@@ -11,10 +11,16 @@ const PROCEDURES: [(&str, &str); 7] = [
     ("docs/backups.md", "Take a snapshot now"),
     ("docs/backups.md", "Restore"),
     ("docs/backups.md", "On another machine"),
-    ("docs/ha.md", "When a master is lost"),
-    ("docs/ha.md", "When the majority is lost"),
-    ("docs/ha.md", "Rejoin a master"),
+    ("docs/disaster-recovery.md", "When a master is lost"),
+    ("docs/disaster-recovery.md", "When the majority is lost"),
+    ("docs/disaster-recovery.md", "Rejoin a master"),
     ("docs/operations.md", "Make new CAs"),
+];
+
+/// Pages and headings whose commands need an installed witness. `long/install/witness.rs` runs them.
+const WITNESS: [(&str, &str); 2] = [
+    ("docs/ha.md", "Add a witness"),
+    ("docs/ha.md", "Remove or replace the witness"),
 ];
 
 /// The blocks of a page, by the heading that they stand under.
@@ -52,16 +58,29 @@ pub fn block(page: &str, heading: &str, number: usize) -> Result<Vec<String>> {
     block.with_context(|| format!("{page} has no block {number} under {heading:?}"))
 }
 
-/// Whoever writes a command on one of the pages makes a test run it. Procedures have [`no_procedure_left_out`].
+/// Whoever writes a command on one of the pages makes a test run it. Procedures have [`no_procedure_left_out`], and the
+/// witness has [`no_witness_command_left_out`].
 pub fn nothing_left_out(pages: &[&str], run: &BTreeSet<String>) -> Result<()> {
-    let mut pages = pages.iter();
-    pages.try_for_each(|page| all_run(page, |heading| !PROCEDURES.contains(&(page, heading)), run))
+    for &page in pages {
+        let is_meant = |heading: &str| {
+            let mut elsewhere = PROCEDURES.into_iter().chain(WITNESS);
+            !elsewhere.any(|(other, section)| other == page && section == heading)
+        };
+        all_run(page, is_meant, run)?;
+    }
+    Ok(())
 }
 
 /// The same for the commands that need the installed service.
 pub fn no_procedure_left_out(run: &BTreeSet<String>) -> Result<()> {
     let mut procedures = PROCEDURES.into_iter();
     procedures.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))
+}
+
+/// The same for the commands that need an installed witness.
+pub fn no_witness_command_left_out(run: &BTreeSet<String>) -> Result<()> {
+    let mut sections = WITNESS.into_iter();
+    sections.try_for_each(|(page, wanted)| all_run(page, |heading| heading == wanted, run))
 }
 
 fn all_run(page: &str, is_meant: impl Fn(&str) -> bool, run: &BTreeSet<String>) -> Result<()> {

@@ -1,5 +1,5 @@
 //! Eviction: pods are ended before the node runs out of memory, disk, inodes or process ids, and when they exceed their own limits
-//! of storage (docs/eviction.md).
+//! of storage (docs/resources.md#eviction).
 //!
 //! Each of the three node conditions has a loop of its own (`manager`), so that a slow count of files never delays the answer to a
 //! memory leak. `rules`, `trend`, `growth`, `cleanups`, `rank` and the check in `limits` decide, and are pure; `observe`, `measure`

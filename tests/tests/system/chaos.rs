@@ -1,6 +1,6 @@
 //! The short form of chaos, five minutes in all: members of the store under mixed faults by a fixed seed and by a fresh
 //! one, and whole masters by a fixed one; leaders of the store that are killed; members that lose power; and proof that the
-//! checkers find bugs. The long forms are in docs/development.md.
+//! checkers find bugs. The long forms are in docs/development/README.md.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;

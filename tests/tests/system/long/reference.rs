@@ -1,4 +1,4 @@
-//! The reference cluster goes through its steps for `REFERENCE_MINUTES` (docs/development.md#the-reference-cluster).
+//! The reference cluster goes through its steps for `REFERENCE_MINUTES` (docs/development/README.md#the-reference-cluster).
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! The pages for operators, followed to the letter: every command in the `sh` blocks of `docs/ha.md`,
-//! `docs/operations.md` and `docs/backups.md` is run here from the page's own text, on machines that are namespaces with a network,
-//! a name and a /var/lib of their own. Needs root. `install/procedures.rs` runs those that need the installed service.
+//! The pages for operators, followed to the letter: every command in the `sh` blocks of `PAGES` is run here from the page's
+//! own text, on machines that are namespaces with a network, a name and a /var/lib of their own. Needs root.
+//! `install/procedures.rs` and `install/witness.rs` run those that need the installed service.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -17,7 +17,12 @@ use tests::{
 /// What a busy machine may take for one step.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-const PAGES: [&str; 3] = ["docs/ha.md", "docs/operations.md", "docs/backups.md"];
+const PAGES: [&str; 4] = [
+    "docs/ha.md",
+    "docs/operations.md",
+    "docs/backups.md",
+    "docs/disaster-recovery.md",
+];
 
 /// Makes a machine out of the directory `$1` with the name `$2`, and holds it until it is killed.
 const MACHINE: &str = r#"
@@ -123,9 +128,10 @@ impl Operator {
         self.meant.push((text, here.trim().to_owned()));
     }
 
-    /// A line of a page as it is run here: masters run no pods, which others test.
+    /// A line of a page as it is run here: masters run in the foreground and without pods. Other tests cover the service and pods.
     fn here(&self, line: &str) -> String {
-        let mut line = bare(line).replace("xebec server", "xebec server --disable-agent");
+        let line = bare(line).replace("xebec install server", "xebec server");
+        let mut line = line.replace("xebec server", "xebec server --disable-agent");
         for (text, here) in &self.meant {
             line = line.replace(text, here);
         }

@@ -1,4 +1,4 @@
-//! What docs/store.md says about a store that is corrupt or has lost its quorum, done with three members of `xebec store`.
+//! What docs/datastore/README.md says about a store that is corrupt or has lost its quorum, done with three members of `xebec store`.
 
 use std::process::Command;
 use std::time::Duration;

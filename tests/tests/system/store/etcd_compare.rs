@@ -1,7 +1,7 @@
 //! The same calls to etcd 3.4, etcd 3.5 and `xebec store`, responses compared field by field and error by error.
 //!
 //! A case is one function and one row in its file's list under `cases/`. What differs must be listed, with a reason, in
-//! `docs/etcd-differences.md`; a listed difference that is no longer there fails as well, and so does any response to it but the
+//! `docs/datastore/etcd-differences.md`; a listed difference that is no longer there fails as well, and so does any response to it but the
 //! one that `responses/` holds.
 
 mod cases;

@@ -1,4 +1,4 @@
-//! What `/metrics` of the store serves is what `docs/metrics.md` says, and it moves when something happens.
+//! What `/metrics` of the store serves is what `docs/datastore/metrics.md` says, and it moves when something happens.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -51,7 +51,7 @@ fn families(page: &str) -> Families {
 
 /// The rows of the page's tables.
 fn documented() -> Result<Families> {
-    let text = std::fs::read_to_string(repository().join("docs/metrics.md"))?;
+    let text = std::fs::read_to_string(repository().join("docs/datastore/metrics.md"))?;
     let rows = text.lines().filter(|line| line.starts_with("| `"));
     rows.map(|row| {
         let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
@@ -99,7 +99,7 @@ fn the_page_is_what_is_served() -> Result<()> {
         let undocumented = missing(&served, &documented);
         ensure!(
             undocumented.is_empty(),
-            "served, not in docs/metrics.md: {undocumented:?}"
+            "served, not in docs/datastore/metrics.md: {undocumented:?}"
         );
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! What 1,000 policies and 5,000 pods cost a packet, and how long a change takes to reach the kernel. See `docs/benchmarks.md`.
+//! What 1,000 policies and 5,000 pods cost a packet, and how long a change takes to reach the kernel. See `docs/development/benchmarks.md`.
 
 use std::net::UdpSocket;
 

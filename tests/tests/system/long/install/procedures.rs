@@ -13,7 +13,7 @@ use tests::{
 use super::fresh::{FreshMachine, WAIT_TIMEOUT};
 
 const BACKUPS: &str = "docs/backups.md";
-const HA: &str = "docs/ha.md";
+const RECOVERY: &str = "docs/disaster-recovery.md";
 const INSTALL: &str = "xebec install server --disable-agent --skip-checks";
 
 /// Follows the pages.
@@ -80,21 +80,21 @@ fn installed_masters_are_restored_replaced_reset_and_rejoined() -> Result<()> {
         run: BTreeSet::new(),
     };
     for new in [second, third] {
-        operator.follow(new, HA, "When a master is lost", 1)?;
+        operator.follow(new, RECOVERY, "When a master is lost", 1)?;
     }
     voters(first, 3)?;
     restore(&mut operator, &masters)?;
 
     lose(third)?;
-    operator.follow(first, HA, "When a master is lost", 0)?;
-    operator.follow(third, HA, "When a master is lost", 1)?;
+    operator.follow(first, RECOVERY, "When a master is lost", 0)?;
+    operator.follow(third, RECOVERY, "When a master is lost", 1)?;
     voters(first, 3)?;
 
     lose(third)?;
     second.run("systemctl stop xebec-server")?;
-    operator.follow(first, HA, "When the majority is lost", 0)?;
+    operator.follow(first, RECOVERY, "When the majority is lost", 0)?;
     voters(first, 1)?;
-    operator.follow(second, HA, "Rejoin a master", 0)?;
+    operator.follow(second, RECOVERY, "Rejoin a master", 0)?;
     voters(first, 2)?;
 
     change_cas(&mut operator, first, second)?;
@@ -134,7 +134,7 @@ fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachi
     let sums = "cd /var/lib/xebec/server/tls; sha256sum etcd/peer-ca.key etcd/server-ca.key front-proxy-ca.key";
     let before = first.run(sums)?;
     operator.follow(first, "docs/operations.md", "Make new CAs", 0)?;
-    operator.follow(second, HA, "Rejoin a master", 0)?;
+    operator.follow(second, RECOVERY, "Rejoin a master", 0)?;
     voters(first, 2)?;
     let after = second.run(sums)?;
     let stayed = before.lines().zip(after.lines()).any(|(a, b)| a == b);

@@ -1,13 +1,13 @@
-//! A witness under real systemd and SSH, by the commands of its page: install, upgrade, remove.
+//! A witness under real systemd and SSH, by the commands of the manual: install, upgrade, remove.
 
 use anyhow::{Result, ensure};
-use tests::{Network, binary, block, contains, eventually, nothing_left_out};
+use tests::{Network, binary, block, contains, eventually, no_witness_command_left_out};
 
 use super::Reader;
 use super::fresh::{FreshMachine, WAIT_TIMEOUT};
 use super::upgrade::allow_ssh;
 
-const PAGE: &str = "docs/witness.md";
+const PAGE: &str = "docs/ha.md";
 
 #[test]
 fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
@@ -53,9 +53,9 @@ fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
     let printed = first.run("xebec upgrade --settle 0s ./xebec")?;
     ensure!(printed.matches(": healthy").count() == 3, "{printed}");
 
-    let lines = block(PAGE, "Remove or replace it", 0)?;
+    let lines = block(PAGE, "Remove or replace the witness", 0)?;
     reader.lines(&first, &lines[..1])?;
     reader.lines(&witness, &lines[1..])?;
     witness.run("test ! -e /var/lib/xebec; test ! -e /etc/xebec")?;
-    nothing_left_out(&[PAGE], &reader.run)
+    no_witness_command_left_out(&reader.run)
 }

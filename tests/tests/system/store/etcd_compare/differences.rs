@@ -1,4 +1,4 @@
-//! The list of known differences: the rows of the tables in `docs/etcd-differences.md` that begin with a case's name.
+//! The list of known differences: the rows of the tables in `docs/datastore/etcd-differences.md` that begin with a case's name.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub struct Differences {
 
 impl Differences {
     pub fn read() -> Result<Self> {
-        let path = repository().join("docs/etcd-differences.md");
+        let path = repository().join("docs/datastore/etcd-differences.md");
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         Self::parse(&text)
     }

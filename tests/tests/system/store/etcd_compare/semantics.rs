@@ -1,4 +1,4 @@
-//! The cases that `docs/etcd-semantics.md` names for each rule exist.
+//! The cases that `docs/datastore/etcd-semantics.md` names for each rule exist.
 
 use tests::repository;
 
@@ -6,7 +6,7 @@ use super::cases;
 
 #[test]
 fn every_rule_names_cases_that_exist() {
-    let path = repository().join("docs/etcd-semantics.md");
+    let path = repository().join("docs/datastore/etcd-semantics.md");
     let text = std::fs::read_to_string(path).expect("the page is there");
     let known: Vec<&str> = cases::all()
         .chain(cases::PROMISES)
