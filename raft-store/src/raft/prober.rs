@@ -16,9 +16,9 @@ use super::integrity::Integrity;
 use super::query::{Durable, Query, Report};
 use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
-use crate::peer::{Lane, PeerError, Peers};
+use crate::peer::{Lane, PeerError, Peers, Rejection};
 use crate::repair::policy::Prospect;
-use crate::{Health, MemberHealth, limits};
+use crate::{Error, Health, MemberHealth, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -123,6 +123,9 @@ impl Prober {
             true => Ok(Some(own)),
             false => self.ask(id).await,
         };
+        if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
+            self.peers.exclude(Rejection::Removed);
+        }
         let mut members = self.members.lock();
         let member = members.entry(id).or_default();
         match response {

@@ -88,6 +88,10 @@ impl Service for PeerService {
             return Err(Error::Corrupt);
         }
         if let Some(query) = Query::parse(from, kind, &body) {
+            // A learner asks for no votes, and its connections outlast its removal.
+            if self.peers.is_removed(from) {
+                return Err(Error::MemberRemoved);
+            }
             return self.query(from, query).await;
         }
         match kind {

@@ -9,13 +9,14 @@ use super::{disks, places};
 /// A name, the sizes that the cluster may have, and what is done to it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 13] = [
+const ALL: [Scenario; 14] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
     ("resets", &[3], resets),
     ("refused", &[3], refused),
     ("removal-after-election", &[3], removal_after_election),
+    ("removed-learner", &[3], removed_learner),
     ("witness", &[2], witness),
     ("far-witness", &[2], far_witness),
     ("no-vote-during-repair", &[3], disks::no_vote_during_repair),
@@ -172,6 +173,23 @@ pub fn add_witness(world: &mut World) -> usize {
         .expect("a witness");
     let members = (0..3).map(|at| (name(at), url(at, 0))).collect();
     world.add_host(Bootstrap::Existing { members })
+}
+
+/// A learner asks for no votes, and the leader sends it nothing more once its removal is in the log. It ends all the same.
+fn removed_learner(world: &mut World) {
+    let leader = world.recover();
+    let added = world.call(leader, |store| async move {
+        store.member_add(vec![url(3, 0)], true).await
+    });
+    let added = world.await_response(&added, 10_000);
+    added.expect("a response").expect("a learner");
+    let members = (0..4).map(|at| (name(at), url(at, 0))).collect();
+    let learner = world.add_host(Bootstrap::Existing { members });
+    world.calm();
+    world.pass(3_000);
+    let id = world.member_id(learner);
+    world.call(leader, |store| async move { store.member_remove(id).await });
+    world.require("the learner ends", |world| world.hosts[learner].retired);
 }
 
 /// Either master may fail while the witness is far away.
