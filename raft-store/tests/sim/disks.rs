@@ -42,7 +42,16 @@ impl World {
 
     /// A voter to tamper with, and another. The members have been flushed and probed.
     pub fn victim_and_observer(&mut self) -> (usize, usize) {
-        let voters = self.calm();
+        let mut voters = self.calm();
+        // A leader's own sync may last for seconds while its followers commit.
+        while self
+            .hosts
+            .iter()
+            .any(|host| host.slow_until > self.net.now())
+        {
+            self.pass(1_000);
+            voters = self.calm();
+        }
         self.pass(1_500);
         self.hosts[voters[0]].tampered = true;
         (voters[0], voters[1])

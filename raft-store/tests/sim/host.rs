@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::history::Shared;
 use super::libc_seam;
-use super::network::Net;
+use super::network::{MILLI, Net};
 
 /// What the member that runs there has come to.
 #[derive(Clone, Default)]
@@ -26,6 +26,9 @@ pub enum HostState {
     /// It has ended, so that its next start repairs it.
     NeedsRepair(String),
 }
+
+/// The longest work of a simulated disk that is not slow, with a margin for the drift of clocks.
+const LONGEST_DISK_MILLIS: u64 = 60;
 
 pub type Slot = Arc<Mutex<HostState>>;
 
@@ -44,6 +47,8 @@ pub struct Host {
     pub stands_until: u64,
     /// How much longer its disk takes.
     pub slowness: u32,
+    /// Until that moment of the world's time, work may last that has begun on a slow disk.
+    pub slow_until: u64,
     pub disk_hung: bool,
     pub disk_full: bool,
     /// The reserve is used up as well.
@@ -73,6 +78,7 @@ impl Host {
             idle_until: Cell::new(0),
             stands_until: 0,
             slowness: 1,
+            slow_until: 0,
             disk_hung: false,
             disk_full: false,
             writes_fail: false,
@@ -137,6 +143,10 @@ impl Host {
         }
         if self.target < self.idle_until.get() {
             return;
+        }
+        if self.slowness > 1 {
+            let end = world + u64::from(self.slowness) * LONGEST_DISK_MILLIS * MILLI;
+            self.slow_until = self.slow_until.max(end);
         }
         fault::slow_disk(self.slowness);
         fault::hang_disk(self.disk_hung);
