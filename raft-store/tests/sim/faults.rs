@@ -277,7 +277,10 @@ impl World {
         });
         let config = &mut self.hosts[at].config;
         config.peer_urls = vec![new.clone()];
-        config.listen_peer_urls.push(new);
+        // An earlier move to this address may not have been committed.
+        if !config.listen_peer_urls.contains(&new) {
+            config.listen_peer_urls.push(new);
+        }
         self.lose_power(at);
     }
 }
