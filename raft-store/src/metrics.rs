@@ -1,5 +1,5 @@
 //! Metrics of one store, for whoever serves `/metrics`: etcd's names where the meaning is etcd's, `xebec_store_…` where etcd
-//! has nothing of the kind. `docs/metrics.md` says what each means.
+//! has nothing of the kind. `docs/datastore/metrics.md` says what each means.
 //!
 //! What changes with every command is counted where it happens, once per batch where that will do; what can be looked up is
 //! looked up when the metrics are read ([`crate::Store::metrics`]).
