@@ -10,6 +10,7 @@ mod node_names;
 mod request;
 mod serving_names;
 mod signing;
+mod subject;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 

@@ -4,14 +4,17 @@
 //! Client and serving certificates are two rows with an identity each: Kubernetes' own controller may not approve serving
 //! certificates, and an administrator who wants that decision back takes the second one's role away.
 //!
+//! A certificate cannot be revoked, so an approval rests on what the store holds, and never on an informer alone.
+//!
 //! Upstream: `pkg/controller/certificates/approver`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_client::{Change, Client, EventType, Informer, ObjectKey};
+use api_client::{Change, Client, EventType, Informer, ObjectKey, User};
 use async_trait::async_trait;
+use futures::try_join;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
@@ -44,8 +47,8 @@ const SERVING: &str = "Auto approving kubelet serving certificate for the node's
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
 /// How often a request for a reserved name is looked at.
 const RESERVED_RETRY: Duration = Duration::from_secs(1);
-/// Index: the name and the addresses of every Node.
-const BY_CLAIMED_NAME: &str = "by claimed name";
+/// The identity of upstream's informers, which may list everything. The approvers' own roles cover only requests.
+const READER: &str = "system:kube-controller-manager";
 
 pub(crate) fn start_client(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     start(context, queue, KUBELET_CLIENT)
@@ -59,7 +62,6 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
     let nodes = context.informer::<Node>();
-    nodes.add_index(BY_CLAIMED_NAME, claimed_names);
     let names = Arc::new(Mutex::new(Reservations::default()));
     let (reserved, waiting, keys) = (names.clone(), requests.clone(), queue.clone());
     nodes.on_change(move |change| {
@@ -79,9 +81,7 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
         signer,
         requests,
         nodes,
-        config_maps: context.informer(),
-        endpoints: context.informer(),
-        service_cidrs: context.informer(),
+        reader: context.client.as_user(User::component(READER)),
         names,
         queue: queue.clone(),
     })
@@ -103,9 +103,7 @@ struct Approval {
     signer: &'static str,
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<Node>,
-    config_maps: Informer<ConfigMap>,
-    endpoints: Informer<Endpoints>,
-    service_cidrs: Informer<ServiceCIDR>,
+    reader: Client,
     names: Arc<Mutex<Reservations>>,
     queue: Queue,
 }
@@ -173,12 +171,12 @@ impl Approval {
             return self.approve(request, message).await;
         }
         let name = node_name(parsed).unwrap_or_default();
-        let node = self.nodes.get(&ObjectKey::new("", name));
+        let node = self.reader.list_one::<Node>(None, name).await?;
         let now = Instant::now();
         let decision = self
             .names
             .lock()
-            .decide(name, node.as_deref(), requester, now);
+            .decide(name, node.as_ref(), requester, now);
         match decision {
             Decision::Approve => self.approve(request, message).await,
             Decision::Wait => {
@@ -202,23 +200,11 @@ impl Approval {
         if !is_self(request, parsed) {
             return Ok(());
         }
-        let node = node_name(parsed).and_then(|name| self.nodes.get(&ObjectKey::new("", name)));
-        // The node may register, and post its addresses, after it has asked.
-        let node =
-            node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
-        let warn = |reason: &str, message: String| {
-            let message = format!("Certificate request {}: {message}", request.name());
-            self.context
-                .recorder
-                .record(&node, EventType::Warning, reason, message);
-        };
-        let omitted = self.review(&node, parsed).map_err(|objection| {
-            if !matches!(objection, Objection::NotListed(_)) {
-                let fix = "correct the node's addresses, or run `kubectl certificate approve` if you trust the node";
-                warn("ServingCertificateNotApproved", format!("{objection}; {fix}"));
-            }
-            Error::NotReady(objection.to_string())
-        })?;
+        // A request that waits is looked at often. The informer spares it a list of all Nodes each time.
+        self.review(request, parsed, &self.nodes.list()).await?;
+        let nodes = self.reader.list::<Node>(None).await?;
+        let nodes = Vec::from_iter(nodes.into_iter().map(Arc::new));
+        let (node, omitted) = self.review(request, parsed, &nodes).await?;
         let mut request = request.clone();
         if !omitted.is_empty() {
             let names: Vec<_> = omitted.iter().map(|taken| taken.name.as_str()).collect();
@@ -230,37 +216,65 @@ impl Approval {
             );
         }
         for taken in omitted {
-            warn(
-                "ServingCertificateNameOmitted",
-                format!("{taken}, and is left out"),
-            );
+            let message = format!("{taken}, and is left out");
+            self.warn(&node, &request, "ServingCertificateNameOmitted", &message);
         }
         self.approve(&request, SERVING).await
     }
 
-    fn review(&self, node: &Node, parsed: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
-        let masters = self
-            .config_maps
-            .get(&ObjectKey::new("kube-system", MASTER_NAMES));
-        let api = self.endpoints.get(&ObjectKey::new("default", "kubernetes"));
+    /// The Node that asks, and the names to leave out of its certificate. An error if the request has to wait.
+    async fn review(
+        &self,
+        request: &CertificateSigningRequest,
+        parsed: &ParsedCsr,
+        nodes: &[Arc<Node>],
+    ) -> Outcome<(Arc<Node>, Vec<Taken>)> {
+        let name = node_name(parsed);
+        let node = nodes.iter().find(|node| Some(node.name()) == name);
+        // The node may register, and post its addresses, after it has asked.
+        let node =
+            node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
+        let (masters, api, service_cidrs) = try_join!(
+            self.reader
+                .list_one::<ConfigMap>(Some("kube-system"), MASTER_NAMES),
+            self.reader
+                .list_one::<Endpoints>(Some("default"), "kubernetes"),
+            self.reader.list::<ServiceCIDR>(None),
+        )?;
         let subsets = api.iter().flat_map(|api| &api.subsets).flatten();
         let api_addresses = subsets.flat_map(|subset| &subset.addresses).flatten();
-        let service_cidrs = self.service_cidrs.list();
         let specs = service_cidrs.iter().flat_map(|cidr| &cidr.spec);
         let ranges = specs.flat_map(|spec| &spec.cidrs).flatten();
+        let mut claimants = HashMap::<String, Vec<String>>::new();
+        for node in nodes {
+            for name in claimed_names(node) {
+                claimants.entry(name).or_default().push(node.name().into());
+            }
+        }
         let known = KnownNames {
             cluster_domain: &self.context.options.cluster_domain,
             all_nodes_are_on_masters: self.context.options.is_test_cluster,
-            masters: masters.and_then(|map| map.data.clone()).unwrap_or_default(),
+            masters: masters.and_then(|map| map.data).unwrap_or_default(),
             api_addresses: api_addresses.map(|address| address.ip.clone()).collect(),
             service_ranges: ranges.filter_map(|range| range.parse().ok()).collect(),
             load_balancer_pool: &self.context.options.load_balancer_pool,
-            nodes_with: &|name| {
-                let nodes = self.nodes.by_index(BY_CLAIMED_NAME, name);
-                nodes.iter().map(|node| node.name().to_owned()).collect()
-            },
+            nodes_with: &|name| claimants.get(name).cloned().unwrap_or_default(),
         };
-        known.review(node, parsed)
+        let omitted = known.review(node, parsed).map_err(|objection| {
+            if !matches!(objection, Objection::NotListed(_)) {
+                let fix = "correct the node's addresses, or run `kubectl certificate approve` if you trust the node";
+                let message = format!("{objection}; {fix}");
+                self.warn(node, request, "ServingCertificateNotApproved", &message);
+            }
+            Error::NotReady(objection.to_string())
+        })?;
+        Ok((node.clone(), omitted))
+    }
+
+    fn warn(&self, node: &Node, request: &CertificateSigningRequest, reason: &str, message: &str) {
+        let message = format!("Certificate request {}: {message}", request.name());
+        let recorder = &self.context.recorder;
+        recorder.record_for(node, EventType::Warning, reason, message);
     }
 
     async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Outcome {

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use super::is_issued;
 use crate::context::{Context, Controller, Queue, after, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::Meta;
@@ -39,7 +40,9 @@ impl Controller for CsrCleaner {
             return Ok(());
         };
         let now = self.context.now();
-        let at = expiry(&request);
+        let Some(at) = expiry(&request) else {
+            return Ok(());
+        };
         if at > now {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
@@ -60,22 +63,26 @@ impl Controller for CsrCleaner {
     }
 }
 
-/// A day after it was made, or an hour after it was approved, denied or failed.
-fn expiry(request: &CertificateSigningRequest) -> Timestamp {
+/// An hour after it has got its result, and after a day of waiting for an approver or a signer. One that has only conditions
+/// of other types stays.
+fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let conditions = request
         .status
-        .iter()
-        .filter_map(|s| s.conditions.as_ref())
-        .flatten();
-    let decided = conditions
-        .filter(|c| matches!(c.type_.as_str(), "Approved" | "Denied" | "Failed"))
-        .filter_map(|c| {
-            c.last_update_time
-                .as_ref()
-                .map(|t| after(t.0, DECIDED_EXPIRATION))
-        })
-        .min();
-    decided.unwrap_or_else(|| request.created() + PENDING)
+        .as_ref()
+        .and_then(|s| s.conditions.as_deref());
+    let conditions = conditions.unwrap_or_default();
+    if conditions.is_empty() {
+        return Some(after(request.created(), PENDING));
+    }
+    let ends = conditions.iter().filter_map(|condition| {
+        let kept = match condition.type_.as_str() {
+            "Approved" if !is_issued(request) => PENDING,
+            "Approved" | "Denied" | "Failed" => DECIDED_EXPIRATION,
+            _ => return None,
+        };
+        Some(after(condition.last_update_time.as_ref()?.0, kept))
+    });
+    ends.min()
 }
 
 #[cfg(test)]
@@ -85,15 +92,24 @@ mod tests {
 
     #[test]
     fn decided_requests_go_sooner() {
-        let check = |conditions: serde_json::Value, expect: &str| {
+        // The request's conditions, all of 02:00, its certificate, and when it goes.
+        for (kinds, certificate, expected) in [
+            (&[][..], "", Some("2026-01-02T00:00:00Z")),
+            (&["Approved"], "eA==", Some("2026-01-01T03:00:00Z")),
+            (&["Approved"], "", Some("2026-01-02T02:00:00Z")),
+            (&["Approved", "Failed"], "", Some("2026-01-01T03:00:00Z")),
+            (&["Denied"], "", Some("2026-01-01T03:00:00Z")),
+            (&["InReview"], "", None),
+        ] {
+            let condition = |kind| json!({"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T02:00:00Z"});
+            let conditions = Vec::from_iter(kinds.iter().map(condition));
             let request: CertificateSigningRequest = serde_json::from_value(json!({
                 "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
-                "spec": {"request": "", "signerName": "x"}, "status": {"conditions": conditions}}))
+                "spec": {"request": "", "signerName": "x"},
+                "status": {"conditions": conditions, "certificate": certificate}}))
             .expect("a request");
-            assert_eq!(expiry(&request).to_string(), expect);
-        };
-        check(json!([]), "2026-01-02T00:00:00Z");
-        let approved = json!([{"type": "Approved", "status": "True", "lastUpdateTime": "2026-01-01T02:00:00Z"}]);
-        check(approved, "2026-01-01T03:00:00Z");
+            let found = expiry(&request).map(|at| at.to_string());
+            assert_eq!(found.as_deref(), expected, "{kinds:?}");
+        }
     }
 }

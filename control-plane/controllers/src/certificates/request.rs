@@ -20,8 +20,8 @@ pub(super) struct ParsedCsr {
     pub(super) organizations: Vec<String>,
     pub(super) dns_names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
-    pub(super) emails: usize,
-    pub(super) uris: usize,
+    pub(super) emails: Vec<String>,
+    pub(super) uris: Vec<String>,
 }
 
 fn invalid(request: &CertificateSigningRequest, reason: impl std::fmt::Display) -> Error {
@@ -70,8 +70,8 @@ pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
             match name {
                 GeneralName::DNSName(name) => parsed.dns_names.push((*name).to_owned()),
                 GeneralName::IPAddress(bytes) => parsed.addresses.extend(address(bytes)),
-                GeneralName::RFC822Name(_) => parsed.emails += 1,
-                GeneralName::URI(_) => parsed.uris += 1,
+                GeneralName::RFC822Name(email) => parsed.emails.push((*email).to_owned()),
+                GeneralName::URI(uri) => parsed.uris.push((*uri).to_owned()),
                 _ => {}
             }
         }
@@ -139,9 +139,9 @@ fn check_kubelet_client(parsed: &ParsedCsr, usages: &[String]) -> Result<(), Str
     check_subject(parsed)?;
     let present = [
         (!parsed.dns_names.is_empty(), "DNS"),
-        (parsed.emails > 0, "Email"),
+        (!parsed.emails.is_empty(), "Email"),
         (!parsed.addresses.is_empty(), "IP"),
-        (parsed.uris > 0, "URI"),
+        (!parsed.uris.is_empty(), "URI"),
     ];
     if let Some((_, kind)) = present.iter().find(|(there, _)| *there) {
         return Err(format!("{kind} subjectAltNames are not allowed"));
@@ -154,10 +154,10 @@ fn check_kubelet_serving(parsed: &ParsedCsr, usages: &[String]) -> Result<(), St
     if parsed.dns_names.is_empty() && parsed.addresses.is_empty() {
         return Err("DNS or IP subjectAltName is required".into());
     }
-    if parsed.emails > 0 {
+    if !parsed.emails.is_empty() {
         return Err("Email subjectAltNames are not allowed".into());
     }
-    if parsed.uris > 0 {
+    if !parsed.uris.is_empty() {
         return Err("URI subjectAltNames are not allowed".into());
     }
     check_usages(usages, "server auth")

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use api_client::{Informer, ObjectKey};
 use async_trait::async_trait;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
@@ -14,12 +16,16 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+    SubjectPublicKeyInfo,
 };
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::prelude::FromDer;
 
-use super::request::{check, der, read};
-use super::{API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued};
+use super::request::{ParsedCsr, check, der, read};
+use super::{
+    API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued, subject,
+};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::options::SigningAuthority;
@@ -28,6 +34,8 @@ use crate::options::SigningAuthority;
 const SHORTEST: Duration = Duration::from_secs(600);
 /// Clocks that are this much behind still accept a new certificate.
 const BACKDATE: SignedDuration = SignedDuration::from_secs(300);
+/// A certificate for less time than this does not end earlier by [`BACKDATE`].
+const SHORT: Duration = Duration::from_secs(8 * 3600);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let requests = context.informer::<CertificateSigningRequest>();
@@ -67,38 +75,23 @@ impl Controller for Signing {
         {
             return Ok(());
         }
-        let parsed = read(&request)?;
+        let mut parsed = read(&request)?;
         let usages = request.spec.usages.as_deref().unwrap_or_default();
         let mut changed = (*request).clone();
         let status = changed.status.get_or_insert_default();
         let now = self.context.now();
-        let rejection = match check(&request.spec.signer_name, &parsed, usages) {
-            Err(message) => Some(message),
-            // The certificate library keeps one value per attribute: better none than one with fewer groups.
-            Ok(()) if parsed.organizations.len() > 1 => Some(
-                "requests with more than one subject organization are not supported".to_owned(),
-            ),
-            Ok(()) => None,
-        };
-        match rejection {
-            Some(message) => status
+        match check(&request.spec.signer_name, &parsed, usages) {
+            Err(message) => status
                 .conditions
                 .get_or_insert_default()
                 .push(failure(message, now)),
-            None => {
+            Ok(()) => {
                 let lifetime = lifetime(
                     request.spec.expiration_seconds,
                     self.context.options.signing_duration,
                 );
-                let is_certified = |name: &SanType| is_certified(&request, name);
-                let signed = sign(
-                    authority,
-                    &der(&request)?,
-                    is_certified,
-                    usages,
-                    lifetime,
-                    now,
-                );
+                omit_names(&request, &mut parsed);
+                let signed = sign(authority, &der(&request)?, &parsed, usages, lifetime, now);
                 let certificate = signed.map_err(|error| {
                     Error::Certificate(format!("error auto signing csr: {error}"))
                 })?;
@@ -110,18 +103,16 @@ impl Controller for Signing {
     }
 }
 
-/// A node's certificate has only names of the types that the approver checks, and none that the approver has omitted.
-fn is_certified(request: &CertificateSigningRequest, name: &SanType) -> bool {
-    let name = match name {
-        SanType::DnsName(name) => name.to_string(),
-        SanType::IpAddress(address) => address.to_string(),
-        _ => return request.spec.signer_name == API_CLIENT,
-    };
+/// Leaves out the names that the approver has omitted.
+fn omit_names(request: &CertificateSigningRequest, parsed: &mut ParsedCsr) {
     let conditions = request.status.iter().flat_map(|s| &s.conditions).flatten();
-    !conditions
+    let omitted: Vec<&str> = conditions
         .filter(|condition| condition.type_ == NAMES_OMITTED)
         .flat_map(|condition| condition.message.iter().flat_map(|names| names.split(' ')))
-        .any(|omitted| omitted == name)
+        .collect();
+    let is_kept = |name: &str| !omitted.contains(&name);
+    parsed.dns_names.retain(|name| is_kept(name));
+    parsed.addresses.retain(|ip| is_kept(&ip.to_string()));
 }
 
 fn failure(message: String, now: Timestamp) -> CertificateSigningRequestCondition {
@@ -141,22 +132,27 @@ fn lifetime(asked_seconds: Option<i32>, longest: Duration) -> Duration {
     parsed.map_or(longest, |parsed| parsed.max(SHORTEST).min(longest))
 }
 
-/// Subject, names and key are the request's; everything else is the signer's. Returns PEM.
+/// Subject, names and key are the request's, and its other extensions are ignored. Returns PEM.
 fn sign(
     authority: &SigningAuthority,
     request_der: &[u8],
-    is_certified: impl Fn(&SanType) -> bool,
+    names: &ParsedCsr,
     usages: &[String],
     lifetime: Duration,
     now: Timestamp,
 ) -> Result<String, rcgen::Error> {
     let key = KeyPair::from_pem(&authority.key_pem)?;
-    let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem, key)?;
-    let mut request = CertificateSigningRequestParams::from_der(&request_der.into())?;
+    let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem, &key)?;
+    let (_, request) = X509CertificationRequest::from_der(request_der)
+        .map_err(|_| rcgen::Error::CouldNotParseCertificationRequest)?;
+    request
+        .verify_signature()
+        .map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+    let requested = &request.certification_request_info;
+    let public_key = SubjectPublicKeyInfo::from_der(requested.subject_pki.raw)?;
     let mut params = CertificateParams::default();
-    params.distinguished_name = request.params.distinguished_name.clone();
-    params.subject_alt_names = request.params.subject_alt_names.clone();
-    params.subject_alt_names.retain(is_certified);
+    params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
+    params.subject_alt_names = alternative_names(names)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     for usage in usages {
@@ -173,20 +169,54 @@ fn sign(
         }
     }
     let time = |at: Timestamp| -> std::time::SystemTime { at.into() };
+    let (not_before, not_after) = validity(lifetime, now);
+    params.not_before = time(not_before).into();
+    params.not_after = time(not_after).into();
+    let draft = params.signed_by(&public_key, &issuer)?;
+    let certificate = subject::replace(draft.der(), &subject::encode(&requested.subject), &key)?;
+    Ok(pem(&certificate) + &authority.chain_pem)
+}
+
+fn alternative_names(parsed: &ParsedCsr) -> Result<Vec<SanType>, rcgen::Error> {
+    let mut all = Vec::new();
+    for name in &parsed.dns_names {
+        all.push(SanType::DnsName(name.as_str().try_into()?));
+    }
+    for email in &parsed.emails {
+        all.push(SanType::Rfc822Name(email.as_str().try_into()?));
+    }
+    all.extend(parsed.addresses.iter().copied().map(SanType::IpAddress));
+    for uri in &parsed.uris {
+        all.push(SanType::URI(uri.as_str().try_into()?));
+    }
+    Ok(all)
+}
+
+fn validity(lifetime: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     // A week for a node's certificate, so that a leader whose clock is hours ahead does not lock the node out.
     let share = SignedDuration::try_from(lifetime / 50).unwrap_or(BACKDATE);
-    params.not_before = time(now - share.max(BACKDATE)).into();
-    let until =
-        now + SignedDuration::try_from(lifetime).unwrap_or(SignedDuration::from_secs(0)) - BACKDATE;
-    params.not_after = time(until).into();
-    request.params = params;
-    Ok(request.signed_by(&issuer)?.pem() + &authority.chain_pem)
+    let end = now + SignedDuration::try_from(lifetime).unwrap_or_default();
+    let end = if lifetime < SHORT {
+        end
+    } else {
+        end - BACKDATE
+    };
+    (now - share.max(BACKDATE), end)
+}
+
+fn pem(certificate: &[u8]) -> String {
+    // 48 bytes make the 64 characters of a line.
+    let lines = certificate.chunks(48).map(|line| STANDARD.encode(line));
+    let lines = Vec::from_iter(lines).join("\n");
+    format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rcgen::{BasicConstraints, DnType};
+    use rcgen::{BasicConstraints, CustomExtension, DnType, PublicKeyData};
+    use std::collections::BTreeSet;
+    use x509_parser::pem::parse_x509_pem;
 
     fn authority() -> SigningAuthority {
         let key = KeyPair::generate().expect("a key");
@@ -201,55 +231,65 @@ mod tests {
         }
     }
 
-    fn request(names: Vec<String>) -> Vec<u8> {
-        let key = KeyPair::generate().expect("a key");
-        let mut params = CertificateParams::new(names).expect("names");
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(DnType::CommonName, "system:node:n1");
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, "system:nodes");
-        params
-            .serialize_request(&key)
-            .expect("a request")
-            .der()
-            .to_vec()
+    /// A request of two groups, with an extension that the signer does not know.
+    fn request(key: &KeyPair) -> Vec<u8> {
+        let mut params = CertificateParams::default();
+        let name = &mut params.distinguished_name;
+        name.push(DnType::CommonName, "jane");
+        name.push(DnType::OrganizationName, "a");
+        name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "b");
+        let unknown = CustomExtension::from_oid_content(&[1, 2, 3], vec![5, 0]);
+        params.custom_extensions.push(unknown);
+        let request = params.serialize_request(key).expect("a request");
+        request.der().to_vec()
     }
 
     #[test]
     fn a_signed_certificate_says_what_was_asked_and_no_more() {
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
-        let now: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
-        let pem = sign(
-            &authority(),
-            &request(vec!["n1".into()]),
-            |_| true,
-            &usages,
-            Duration::from_secs(3600),
-            now,
-        )
-        .expect("signed");
-        let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
-        let certificate = block.parse_x509().expect("a certificate");
-        assert!(
-            certificate
-                .subject()
-                .to_string()
-                .contains("CN=system:node:n1")
-        );
-        assert_eq!(certificate.issuer().to_string(), "CN=ca");
-        let validity = certificate.validity();
-        assert_eq!(validity.not_before.timestamp(), now.as_second() - 300);
-        assert_eq!(validity.not_after.timestamp(), now.as_second() + 3300);
-        let purposes = certificate
-            .extended_key_usage()
-            .expect("valid")
-            .expect("there")
-            .value;
-        assert!(purposes.server_auth && !purposes.client_auth);
-        assert!(!certificate.is_ca());
+        let names = ParsedCsr {
+            dns_names: vec!["n1".into()],
+            ..ParsedCsr::default()
+        };
+        let authority = authority();
+        let (_, ca) = parse_x509_pem(authority.certificate_pem.as_bytes()).expect("PEM");
+        let ca = ca.parse_x509().expect("a certificate");
+        let mut serials = BTreeSet::new();
+        let keys = [
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+            &rcgen::PKCS_ECDSA_P384_SHA384,
+            &rcgen::PKCS_ED25519,
+        ]
+        .map(|algorithm| KeyPair::generate_for(algorithm).expect("a key"));
+        for key in keys.iter().chain(&keys) {
+            let now = Timestamp::UNIX_EPOCH;
+            let pem = sign(&authority, &request(key), &names, &usages, SHORT, now).expect("signed");
+            let (_, block) = parse_x509_pem(pem.as_bytes()).expect("PEM");
+            let certificate = block.parse_x509().expect("a certificate");
+            assert_eq!(certificate.verify_signature(Some(ca.public_key())), Ok(()));
+            assert_eq!(certificate.subject().to_string(), "O=a, O=b, CN=jane");
+            assert_eq!(certificate.issuer().to_string(), "CN=ca");
+            assert_eq!(certificate.public_key().raw, key.subject_public_key_info());
+            let purposes = certificate.extended_key_usage().expect("valid");
+            let purposes = purposes.expect("there").value;
+            assert!(purposes.server_auth && !purposes.client_auth);
+            assert!(!certificate.is_ca());
+            let mut extensions = certificate.iter_extensions();
+            assert!(extensions.all(|extension| extension.oid.to_id_string() != "1.2.3"));
+            assert!(serials.insert(certificate.serial.clone()));
+        }
+    }
+
+    #[test]
+    fn a_short_certificate_lasts_as_long_as_was_asked() {
+        for (seconds, expected) in [
+            (600, (-300, 600)),
+            (28_799, (-575, 28_799)),
+            (28_800, (-576, 28_500)),
+        ] {
+            let (from, to) = validity(Duration::from_secs(seconds), Timestamp::UNIX_EPOCH);
+            assert_eq!((from.as_second(), to.as_second()), expected);
+        }
     }
 
     #[test]
