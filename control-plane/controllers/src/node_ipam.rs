@@ -1,12 +1,12 @@
 //! Node IPAM: cuts a block of pod addresses out of the cluster's for every node, one of each family.
 //!
-//! A block is taken while any node names it. Blocks given out but not yet seen on their node are remembered, so that a
+//! A block is taken while it overlaps one that a node names. Blocks given out but not yet seen on their node are remembered, so that a
 //! lagging informer never leads to the same block twice.
 //!
 //! Upstream: `pkg/controller/nodeipam`.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::{BTreeSet, HashMap};
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
@@ -47,10 +47,10 @@ struct NodeIpam {
 #[derive(Default)]
 struct Blocks {
     of_node: HashMap<String, Vec<String>>,
-    /// How many nodes name each block.
-    taken: HashMap<String, usize>,
-    /// For each of the cluster's ranges: all blocks before this one are taken.
-    first: Vec<u128>,
+    /// The span of each of those blocks, with its node.
+    taken: BTreeSet<((u128, u128), String)>,
+    /// For each of the cluster's ranges, by its number: where the next search begins.
+    next: HashMap<usize, u128>,
 }
 
 impl Blocks {
@@ -68,35 +68,53 @@ impl Blocks {
 
     fn set(&mut self, node: &str, blocks: Vec<String>) {
         self.remove(node);
-        for block in &blocks {
-            *self.taken.entry(block.clone()).or_default() += 1;
-        }
+        self.taken.extend(spans(&blocks, node));
         self.of_node.insert(node.to_owned(), blocks);
     }
 
     fn remove(&mut self, node: &str) {
-        for block in self.of_node.remove(node).into_iter().flatten() {
-            if let Some(count) = self.taken.get_mut(&block) {
-                *count -= 1;
-                if *count == 0 {
-                    self.taken.remove(&block);
-                    self.first.clear();
-                }
-            }
+        for span in spans(&self.of_node.remove(node).unwrap_or_default(), node) {
+            self.taken.remove(&span);
         }
     }
 
-    /// The first free block of the range with this number.
+    /// The next free block of the range with this number. One that was freed comes last: the pods of a deleted Node may still
+    /// run, and other nodes may still have its routes.
     fn find(&mut self, range: usize, cluster: AddressBlock, prefix: u8) -> Option<String> {
-        if self.first.len() <= range {
-            self.first.resize(range + 1, 0);
-        }
-        let taken = |block: &str| self.taken.contains_key(block);
-        let tries = self.taken.len();
-        let found = first_free(cluster, prefix, self.first[range], tries, taken);
-        self.first[range] = found.as_ref().map_or(u128::MAX, |(index, _)| *index);
-        found.map(|(_, block)| block)
+        let start = cluster.span().0;
+        let next = self.next.get(&range).copied().unwrap_or(start);
+        let block = self.first_free(cluster, prefix, next);
+        let block = block.or_else(|| self.first_free(cluster, prefix, start))?;
+        self.next.insert(range, block.span().1.wrapping_add(1));
+        Some(format!("{}/{prefix}", block.address))
     }
+
+    /// The first block of `prefix` bits in the cluster's that overlaps no other, from the address `from` on.
+    fn first_free(&self, cluster: AddressBlock, prefix: u8, from: u128) -> Option<AddressBlock> {
+        let (start, end) = cluster.span();
+        let block_at = |number: u128| {
+            let address = IpAddr::from(Ipv6Addr::from(number)).to_canonical();
+            let is_inside = prefix >= cluster.prefix && (start..=end).contains(&number);
+            is_inside.then_some(AddressBlock { address, prefix })
+        };
+        let mut candidate = block_at(from)?;
+        for ((first, last), _) in &self.taken {
+            let (own_first, own_last) = candidate.span();
+            if *first > own_last {
+                break;
+            }
+            if *last >= own_first {
+                candidate = block_at(own_last.max(*last).checked_add(1)?)?;
+            }
+        }
+        Some(candidate)
+    }
+}
+
+fn spans(blocks: &[String], node: &str) -> Vec<((u128, u128), String)> {
+    let blocks = blocks.iter().filter_map(|text| text.parse().ok());
+    let span = |block: AddressBlock| (block.span(), node.to_owned());
+    blocks.map(span).collect()
 }
 
 #[async_trait]
@@ -109,10 +127,7 @@ impl Controller for NodeIpam {
             return Ok(());
         }
         let Some(blocks) = self.reserve(node.name()) else {
-            let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
-            self.context
-                .recorder
-                .record(&node, EventType::Normal, "CIDRNotAvailable", message);
+            self.record(&node, "CIDRNotAvailable");
             return Err(Error::NotReady(format!(
                 "failed to allocate cidr for node {}: no free block",
                 node.name()
@@ -128,14 +143,18 @@ impl Controller for NodeIpam {
         {
             Ok(_) => Ok(()),
             Err(status) => {
-                let mut blocks = self.blocks.lock();
-                blocks.remove(node.name());
-                if let Some(node) = self.nodes.get(key) {
-                    blocks.see(&node);
+                // After any other error the node may have got its blocks, so they stay reserved for the next attempt.
+                if (400..500).contains(&status.code) {
+                    let mut blocks = self.blocks.lock();
+                    blocks.remove(node.name());
+                    if let Some(node) = self.nodes.get(key) {
+                        blocks.see(&node);
+                    }
                 }
                 if is_not_found(&status) {
                     Ok(())
                 } else {
+                    self.record(&node, "CIDRAssignmentFailed");
                     Err(status.into())
                 }
             }
@@ -144,6 +163,12 @@ impl Controller for NodeIpam {
 }
 
 impl NodeIpam {
+    fn record(&self, node: &Node, reason: &str) {
+        let message = format!("Node {} status is now: {reason}", node.name());
+        let recorder = &self.context.recorder;
+        recorder.record_for(node, EventType::Normal, reason, message);
+    }
+
     /// The cluster's ranges, with their numbers, of whose families none of these blocks is. A node with blocks of a foreign
     /// family lacks nothing: others manage it.
     fn lacking(&self, blocks: &[impl AsRef<str>]) -> Vec<(usize, AddressBlock)> {
@@ -196,56 +221,17 @@ fn blocks_of(node: &Node) -> Vec<&str> {
     }
 }
 
-/// The first block of `prefix` bits in the cluster's that is not taken, with its number, from the block `first` on. `count`
-/// blocks are taken in all.
-fn first_free(
-    cluster: AddressBlock,
-    prefix: u8,
-    first: u128,
-    count: usize,
-    taken: impl Fn(&str) -> bool,
-) -> Option<(u128, String)> {
-    let bits: u32 = if cluster.address.is_ipv4() { 32 } else { 128 };
-    let free_bits = u32::from(prefix.checked_sub(cluster.prefix)?);
-    let base = match cluster.address {
-        IpAddr::V4(address) => u128::from(u32::from(address)),
-        IpAddr::V6(address) => u128::from(address),
-    };
-    let host_bits = bits - u32::from(prefix);
-    let network = if cluster.prefix == 0 {
-        0
-    } else {
-        base >> (bits - u32::from(cluster.prefix)) << (bits - u32::from(cluster.prefix))
-    };
-    let all = 1u128.checked_shl(free_bits).unwrap_or(u128::MAX);
-    // Of more blocks than are taken one is free.
-    let enough = first.saturating_add(count as u128).saturating_add(1);
-    (first..all.min(enough))
-        .map(|index| (index, block(network + (index << host_bits), bits, prefix)))
-        .find(|(_, block)| !taken(block))
-}
-
-fn block(network: u128, bits: u32, prefix: u8) -> String {
-    if bits == 32 {
-        // The value was made from 32 bits.
-        format!(
-            "{}/{prefix}",
-            Ipv4Addr::from(u32::try_from(network).unwrap_or(0))
-        )
-    } else {
-        format!("{}/{prefix}", Ipv6Addr::from(network))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn check(cluster: &str, prefix: u8, taken: &[&str], expect: Option<&str>) {
-        let cluster = cluster.parse().expect("a block");
-        let is_taken = |block: &str| taken.contains(&block);
-        let free = first_free(cluster, prefix, 0, taken.len(), is_taken);
-        assert_eq!(free.map(|(_, block)| block).as_deref(), expect);
+        let mut blocks = Blocks::default();
+        for block in taken {
+            blocks.set(block, vec![(*block).to_owned()]);
+        }
+        let free = blocks.find(0, cluster.parse().expect("a block"), prefix);
+        assert_eq!(free.as_deref(), expect, "{taken:?}");
     }
 
     #[test]
@@ -261,5 +247,42 @@ mod tests {
         check("10.0.0.0/30", 31, &["10.0.0.0/31", "10.0.0.2/31"], None);
         check("fd00:1::/48", 64, &["fd00:1::/64"], Some("fd00:1:0:1::/64"));
         check("10.0.0.0/24", 16, &[], None);
+    }
+
+    #[test]
+    fn a_block_overlaps_none_of_another_size_or_spelling() {
+        let range = "10.42.0.0/16";
+        check(range, 24, &["10.42.0.0/23"], Some("10.42.2.0/24"));
+        check(range, 24, &["10.42.0.64/26"], Some("10.42.1.0/24"));
+        check(range, 24, &["10.42.0.1/24"], Some("10.42.1.0/24"));
+        check(
+            range,
+            24,
+            &["10.42.0.0/22", "10.42.1.0/24"],
+            Some("10.42.4.0/24"),
+        );
+        check(
+            range,
+            24,
+            &["10.0.0.0/24", "fd00::/64"],
+            Some("10.42.0.0/24"),
+        );
+        check(range, 24, &["10.0.0.0/8"], None);
+        check("fd00::/48", 64, &["FD00:0::/64"], Some("fd00:0:0:1::/64"));
+    }
+
+    #[test]
+    fn a_freed_block_is_given_last() {
+        let (mut blocks, range) = (Blocks::default(), "10.0.0.0/22".parse().expect("a block"));
+        let mut given = Vec::new();
+        for node in ["a", "b", "c", "d", "e", "f"] {
+            if node == "c" {
+                blocks.remove("a");
+            }
+            let block = blocks.find(0, range, 24);
+            blocks.set(node, Vec::from_iter(block.clone()));
+            given.extend(block);
+        }
+        assert_eq!(given, [0, 1, 2, 3, 0].map(|n| format!("10.0.{n}.0/24")));
     }
 }

@@ -20,6 +20,22 @@ pub struct AddressBlock {
 }
 
 impl AddressBlock {
+    /// An address as a number. Those of IPv4 count in their IPv6 form, so that blocks of both families can be compared.
+    pub(crate) fn number(address: IpAddr) -> u128 {
+        match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped().into(),
+            IpAddr::V6(address) => address.into(),
+        }
+    }
+
+    /// The numbers of its first and its last address.
+    pub(crate) fn span(self) -> (u128, u128) {
+        let fixed = u32::from(self.prefix) + if self.address.is_ipv4() { 96 } else { 0 };
+        let free = u128::MAX.checked_shr(fixed).unwrap_or(0);
+        let number = Self::number(self.address);
+        (number & !free, number | free)
+    }
+
     /// Whether the address is in the block.
     pub fn contains(self, address: IpAddr) -> bool {
         match (self.address, address) {

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Change, Informer, ObjectKey, Patch, is_not_found};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -76,9 +76,12 @@ impl Controller for ServiceCidrs {
         };
         if !range.is_deleting() {
             self.set_finalizer(&range, true).await?;
-            return self
-                .set_ready(&range, "True", "", "Kubernetes Service CIDR is ready")
-                .await;
+            let ready = self.set_ready(&range, "True", "", "Kubernetes Service CIDR is ready");
+            return ready.await.inspect_err(|_| {
+                let message = "The ServiceCIDR Status can not be set to Ready=True";
+                let (recorder, reason) = (&self.context.recorder, "KubernetesServiceCIDRError");
+                recorder.record(&range, EventType::Warning, reason, message);
+            });
         }
         let addresses = self.addresses.list();
         let used = addresses.iter().filter_map(|address| allocated(address));
@@ -161,8 +164,13 @@ fn blocks(range: &ServiceCIDR) -> impl Iterator<Item = AddressBlock> {
     texts.filter_map(|text| text.parse().ok())
 }
 
+/// A Service cannot have the first address of a block, nor the last one of an IPv4 block.
 fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
-    blocks(range).any(|block| block.contains(address))
+    blocks(range).any(|block| {
+        let (span, number) = (block.span(), AddressBlock::number(address));
+        let is_broadcast = address.is_ipv4() && number == span.1;
+        block.contains(address) && number != span.0 && !is_broadcast
+    })
 }
 
 /// Whether every address in use that the range contains is in another one, too.
@@ -205,5 +213,8 @@ mod tests {
         check(&["10.1.0.0/16"], &["10.1.0.7"], true);
         check(&["10.1.0.0/28"], &["10.1.0.7"], true);
         check(&["10.1.0.0/28"], &["10.1.0.7", "10.1.0.70"], false);
+        check(&["10.1.0.0/28"], &["10.1.0.15"], false);
+        check(&["10.1.0.16/28"], &["10.1.0.16"], false);
+        check(&[], &["10.1.0.0", "10.1.0.255"], true);
     }
 }
