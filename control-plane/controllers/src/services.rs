@@ -5,6 +5,7 @@
 
 mod allocation;
 mod endpoints;
+mod managed;
 mod metrics;
 mod mirroring;
 mod slices;

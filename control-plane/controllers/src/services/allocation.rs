@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-/// Endpoints per slice.
+/// Endpoints per slice of a Service with a selector.
 pub(super) const MAX_ENDPOINTS: usize = 100;
 
 /// An endpoint that has to be in some slice of its address family and ports.
@@ -32,12 +32,14 @@ struct Group {
     slices: Vec<EndpointSlice>,
 }
 
-/// `template` is a slice of the service without endpoints; its metadata is what every slice's must agree with.
+/// `template` is a slice of the service without endpoints; its metadata is what every slice's must agree with, and
+/// that includes annotations if it has a map of them. A slice gets up to `limit` endpoints.
 pub(super) fn allocate(
     template: &EndpointSlice,
     address_types: &[String],
     mut desired: Vec<Desired>,
     mut existing: Vec<EndpointSlice>,
+    limit: usize,
 ) -> Actions {
     let mut actions = Actions::default();
     for address_type in address_types {
@@ -52,7 +54,7 @@ pub(super) fn allocate(
         let wanted = desired
             .extract_if(.., |d| d.address_type == *address_type)
             .collect();
-        allocate_family(&template, wanted, own, &mut actions);
+        allocate_family(&template, wanted, own, limit, &mut actions);
     }
     // Slices of a family that the service no longer has.
     actions.delete.extend(existing);
@@ -83,6 +85,7 @@ fn allocate_family(
     template: &EndpointSlice,
     desired: Vec<Desired>,
     own: Vec<EndpointSlice>,
+    limit: usize,
     actions: &mut Actions,
 ) {
     let mut groups: Vec<Group> = Vec::new();
@@ -109,7 +112,7 @@ fn allocate_family(
         return keep_placeholder(template, unused, actions);
     }
     for group in groups {
-        allocate_group(template, group, actions);
+        allocate_group(template, group, limit, actions);
     }
     actions.delete.extend(unused);
 }
@@ -134,7 +137,7 @@ fn keep_placeholder(template: &EndpointSlice, slices: Vec<EndpointSlice>, action
     }
 }
 
-fn allocate_group(template: &EndpointSlice, group: Group, actions: &mut Actions) {
+fn allocate_group(template: &EndpointSlice, group: Group, limit: usize, actions: &mut Actions) {
     let mut positions = HashMap::<_, Vec<usize>>::new();
     for (at, endpoint) in group.endpoints.iter().enumerate().rev() {
         positions.entry(identity(endpoint)).or_default().push(at);
@@ -169,11 +172,11 @@ fn allocate_group(template: &EndpointSlice, group: Group, actions: &mut Actions)
     // The fullest first, so that others may run empty.
     changed.sort_by_key(|slice| std::cmp::Reverse(length(slice)));
     for slice in &mut changed {
-        fill(slice, &mut left);
+        fill(slice, &mut left, limit);
     }
     if !left.is_empty() {
-        let rest = left.len() % MAX_ENDPOINTS;
-        let fitting = |slice: &EndpointSlice| rest > 0 && length(slice) + rest <= MAX_ENDPOINTS;
+        let rest = left.len() % limit;
+        let fitting = |slice: &EndpointSlice| rest > 0 && length(slice) + rest <= limit;
         let fullest = untouched
             .iter()
             .enumerate()
@@ -191,7 +194,7 @@ fn allocate_group(template: &EndpointSlice, group: Group, actions: &mut Actions)
             ports: Some(group.ports.clone()),
             ..template.clone()
         };
-        fill(&mut slice, &mut left);
+        fill(&mut slice, &mut left, limit);
         actions.create.push(slice);
     }
     let (empty, filled): (Vec<_>, Vec<_>) =
@@ -204,8 +207,8 @@ fn length(slice: &EndpointSlice) -> usize {
     slice.endpoints.as_ref().map_or(0, Vec::len)
 }
 
-fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>) {
-    let free = MAX_ENDPOINTS.saturating_sub(length(slice)).min(left.len());
+fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>, limit: usize) {
+    let free = limit.saturating_sub(length(slice)).min(left.len());
     slice
         .endpoints
         .get_or_insert_default()
@@ -220,16 +223,18 @@ fn identity(endpoint: &Endpoint) -> (Option<&str>, &[String]) {
     )
 }
 
-/// The slice with the template's labels and owner; none if it has them.
+/// The slice with the template's labels, annotations and owner; none if it has them.
 fn corrected(template: &EndpointSlice, slice: &EndpointSlice) -> Option<EndpointSlice> {
-    let (wanted, actual) = (&template.metadata, &slice.metadata);
-    if wanted.labels == actual.labels && wanted.owner_references == actual.owner_references {
-        return None;
+    let (wanted, mut metadata) = (&template.metadata, slice.metadata.clone());
+    metadata.labels = wanted.labels.clone();
+    metadata.owner_references = wanted.owner_references.clone();
+    if let Some(annotations) = &wanted.annotations {
+        metadata.annotations = Some(annotations.clone()).filter(|all| !all.is_empty());
     }
-    let mut slice = slice.clone();
-    slice.metadata.labels = wanted.labels.clone();
-    slice.metadata.owner_references = wanted.owner_references.clone();
-    Some(slice)
+    (metadata != slice.metadata).then(|| EndpointSlice {
+        metadata,
+        ..slice.clone()
+    })
 }
 
 fn sorted(mut ports: Vec<EndpointPort>) -> Vec<EndpointPort> {
@@ -279,7 +284,13 @@ mod tests {
     }
 
     fn text(desired: Vec<Desired>, existing: Vec<EndpointSlice>) -> String {
-        let actions = allocate(&template(), &["IPv4".to_owned()], desired, existing);
+        let actions = allocate(
+            &template(),
+            &["IPv4".to_owned()],
+            desired,
+            existing,
+            MAX_ENDPOINTS,
+        );
         let line = |verb: &str, slices: &[EndpointSlice]| -> Vec<String> {
             let name = |s: &EndpointSlice| s.metadata.name.clone().unwrap_or_else(|| "new".into());
             slices

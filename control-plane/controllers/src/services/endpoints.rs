@@ -2,18 +2,21 @@
 //!
 //! Upstream: `pkg/controller/endpoint`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_client::{
     Change, Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found,
 };
+use api_machinery::scan;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
 
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
@@ -39,14 +42,34 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::of(gone.as_ref()));
         }
     });
+    let (all, keys) = (endpoints.clone(), queue.clone());
+    context.keep_running("endpoints-leftovers", move || {
+        enqueue_leftovers(all.clone(), keys.clone())
+    });
     Arc::new(EndpointsController {
         client: context.client.clone(),
         recorder: context.recorder.clone(),
         services: context.informer(),
         pods: context.pod_summaries(),
         endpoints,
+        replaced: Mutex::default(),
         trigger_times: TriggerTimes::default(),
     })
+}
+
+/// Once in a term, looks at all Endpoints that the controller has written: their Services may have gone while nobody led.
+async fn enqueue_leftovers(endpoints: Informer<Endpoints>, queue: Queue) -> Result<(), Infallible> {
+    endpoints.wait_synced().await;
+    for one in endpoints.list() {
+        if one
+            .labels()
+            .get(MANAGED_BY)
+            .is_some_and(|by| by == CONTROLLER)
+        {
+            queue.add(ObjectKey::of(one.as_ref()));
+        }
+    }
+    std::future::pending().await
 }
 
 struct EndpointsController {
@@ -55,6 +78,8 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Summaries<PodSummary>,
     endpoints: Informer<Endpoints>,
+    /// The resourceVersion that the last update replaced, until the informer shows another.
+    replaced: Mutex<HashMap<ObjectKey, String>>,
     trigger_times: TriggerTimes,
 }
 
@@ -62,7 +87,6 @@ struct EndpointsController {
 impl Controller for EndpointsController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(service) = self.services.get(key) else {
-            self.trigger_times.forget(key);
             return self.remove(key).await;
         };
         let Some(selector) = selector(&service) else {
@@ -70,6 +94,7 @@ impl Controller for EndpointsController {
         };
         let pods = selected_pods(&self.pods, &service, selector);
         let current = self.endpoints.get(key);
+        self.check_not_replaced(key, current.as_deref())?;
         let trigger_time = self.trigger_times.observe(&service, &pods);
         let Some(mut wanted) = corrected(&service, current.as_deref(), subsets(&service, &pods))
         else {
@@ -106,24 +131,48 @@ impl Controller for EndpointsController {
                 }
                 Err(error)
             }
-            Ok(_) => Ok(()),
+            Ok(written) => {
+                let version = scan::metadata_text(&written, "resourceVersion");
+                if let Some(old) = wanted.metadata.resource_version
+                    && version.is_some_and(|new| new != old)
+                {
+                    self.replaced.lock().insert(key.clone(), old);
+                }
+                Ok(())
+            }
         }
     }
 }
 
 impl EndpointsController {
+    /// An outdated form may look right although the stored one is not, and no update of Endpoints brings the key back.
+    fn check_not_replaced(&self, key: &ObjectKey, current: Option<&Endpoints>) -> Outcome {
+        let version = current.and_then(|current| current.metadata.resource_version.as_ref());
+        let mut replaced = self.replaced.lock();
+        if version.is_some() && replaced.get(key) == version {
+            return Err(Error::NotReady(format!(
+                "the informer does not show the last update of the Endpoints {key} yet"
+            )));
+        }
+        replaced.remove(key);
+        Ok(())
+    }
+
     async fn remove(&self, key: &ObjectKey) -> Outcome {
-        if self.endpoints.get(key).is_none() {
-            return Ok(());
+        // The informer may not show yet what was created for the Service.
+        if self.trigger_times.has_observed(key) || self.endpoints.get(key).is_some() {
+            match self
+                .client
+                .delete::<Endpoints>(key.namespace(), &key.name, &Default::default())
+                .await
+            {
+                Err(status) if !is_not_found(&status) => return Err(status.into()),
+                _ => {}
+            }
         }
-        match self
-            .client
-            .delete::<Endpoints>(key.namespace(), &key.name, &Default::default())
-            .await
-        {
-            Err(status) if !is_not_found(&status) => Err(status.into()),
-            _ => Ok(()),
-        }
+        self.trigger_times.forget(key);
+        self.replaced.lock().remove(key);
+        Ok(())
     }
 }
 
@@ -162,29 +211,32 @@ fn corrected(
     (current != Some(&wanted)).then_some(wanted)
 }
 
-/// Leaves out what is beyond the limit, ready addresses last.
+/// Leaves out what is beyond the limit, ready addresses last. Subsets lose in proportion to their sizes.
 fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
-    let mut free = MAX_ADDRESSES;
-    let mut cut = |addresses: &mut Option<Vec<EndpointAddress>>| {
-        let Some(all) = addresses else { return false };
-        let over = all.len() > free;
-        all.truncate(free);
-        free -= all.len();
-        if all.is_empty() {
-            *addresses = None;
-        }
-        over
-    };
-    // Ready addresses first; every list is cut, so neither loop may stop early.
-    let mut over = 0;
-    for subset in &mut subsets {
-        over += usize::from(cut(&mut subset.addresses));
-    }
-    for subset in &mut subsets {
-        over += usize::from(cut(&mut subset.not_ready_addresses));
-    }
+    let ready = subsets.iter_mut().map(|subset| &mut subset.addresses);
+    let ready = shorten(ready.collect(), MAX_ADDRESSES);
+    let unready = subsets.iter_mut().map(|s| &mut s.not_ready_addresses);
+    let unready = shorten(unready.collect(), MAX_ADDRESSES.saturating_sub(ready));
     subsets.retain(|s| s.addresses.is_some() || s.not_ready_addresses.is_some());
-    (subsets, over > 0)
+    (subsets, ready + unready > MAX_ADDRESSES)
+}
+
+/// Leaves `limit` addresses in all lists together. Returns how many there were.
+fn shorten(lists: Vec<&mut Option<Vec<EndpointAddress>>>, limit: usize) -> usize {
+    let total: usize = lists
+        .iter()
+        .flat_map(|list| list.iter())
+        .map(Vec::len)
+        .sum();
+    let mut free = limit;
+    for list in lists {
+        if let Some(all) = list {
+            all.truncate((all.len() * limit).div_ceil(total.max(1)).min(free));
+            free -= all.len();
+        }
+        list.take_if(|all| all.is_empty());
+    }
+    total
 }
 
 /// An address in order of IP and pod.
@@ -398,5 +450,29 @@ mod tests {
                 Some(within)
             }
         );
+    }
+
+    #[test]
+    fn subsets_lose_addresses_in_proportion() {
+        // The numbers of ready and of other addresses in each subset.
+        let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
+            let list = |length| Some(vec![EndpointAddress::default(); length]);
+            let subsets = sizes.iter().map(|(ready, unready)| EndpointSubset {
+                addresses: list(*ready),
+                not_ready_addresses: list(*unready),
+                ports: None,
+            });
+            let (kept, is_over) = truncated(subsets.collect());
+            let length = |list: &Option<Vec<_>>| list.as_ref().map_or(0, Vec::len);
+            let found = kept
+                .iter()
+                .map(|s| (length(&s.addresses), length(&s.not_ready_addresses)));
+            assert_eq!(Vec::from_iter(found), expected);
+            assert_eq!(is_over, sizes != expected);
+        };
+        check(&[(500, 100), (300, 100)], &[(500, 100), (300, 100)]);
+        check(&[(1500, 7), (500, 7)], &[(750, 0), (250, 0)]);
+        check(&[(500, 300), (300, 100)], &[(500, 150), (300, 50)]);
+        check(&[(1000, 0); 3], &[(334, 0), (334, 0), (332, 0)]);
     }
 }

@@ -7,21 +7,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Client, Informer, ObjectKey, is_not_found};
+use api_client::{EventRecorder, EventType, Informer, ObjectKey};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::allocation::{Actions, Desired, allocate};
+use super::managed::ManagedSlices;
 use super::slices::{MANAGED_BY, SERVICE_NAME};
-use super::{HEADLESS, is_headless};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::Outcome;
-use crate::support::{
-    Batcher, Expectations, Meta, SHORT_BATCH, Selector, is_namespace_terminating, owner_reference,
-    route_dependents,
-};
+use crate::support::{Batcher, Meta, SHORT_BATCH, owner_reference};
 
 const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
@@ -31,8 +28,8 @@ const NOT_COPIED: [&str; 2] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     super::trigger_time::TRIGGER_TIME,
 ];
-/// Index: namespace and service of mirrored slices.
-const BY_SERVICE: &str = "mirrored slices by service";
+/// Addresses of one subset that are mirrored. One slice holds as many.
+const MAX_ADDRESSES: usize = 1000;
 
 /// Keys are those of Services, which are those of their Endpoints.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
@@ -42,90 +39,48 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     );
     enqueue_on_change(&services, queue);
     enqueue_on_change(&endpoints, queue);
-    let expectations = Arc::new(Expectations::default());
     let batcher = Batcher::new(context, queue, SHORT_BATCH);
-    // Slices are never adopted.
-    route_dependents::<Endpoints, EndpointSlice>(context, &batcher, expectations.clone(), |_| {
-        Selector::new(None)
-    });
-    let slices = context.informer::<EndpointSlice>();
-    slices.add_index(BY_SERVICE, |slice| {
-        let mirrored = slice
-            .labels()
-            .get(MANAGED_BY)
-            .is_some_and(|by| by == CONTROLLER);
-        let service = slice.labels().get(SERVICE_NAME).filter(|_| mirrored);
-        service
-            .map(|name| format!("{}/{name}", slice.namespace()))
-            .into_iter()
-            .collect()
-    });
     Arc::new(Mirroring {
-        client: context.client.clone(),
+        recorder: context.recorder.clone(),
         services,
         endpoints,
-        slices,
-        expectations,
+        slices: ManagedSlices::new::<Endpoints>(context, &batcher, CONTROLLER),
     })
 }
 
 struct Mirroring {
-    client: Client,
+    recorder: EventRecorder,
     services: Informer<Service>,
     endpoints: Informer<Endpoints>,
-    slices: Informer<EndpointSlice>,
-    expectations: Arc<Expectations>,
+    slices: ManagedSlices,
 }
 
 #[async_trait]
 impl Controller for Mirroring {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        if !self.expectations.satisfied(key) {
+        let Some(existing) = self.slices.of(key) else {
             return Ok(());
-        }
-        let existing = self.slices.by_index(BY_SERVICE, &key.to_string());
-        let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
-        let (service, endpoints) = (self.services.get(key), self.endpoints.get(key));
-        let actions = match (service, endpoints) {
+        };
+        let actions = match (self.services.get(key), self.endpoints.get(key)) {
             (Some(service), Some(endpoints)) if is_mirrored(&service, &endpoints) => {
-                plan(&service, &endpoints, existing)
+                let (actions, skipped) = plan(&endpoints, existing);
+                if skipped > 0 {
+                    let message = format!(
+                        "A max of {MAX_ADDRESSES} addresses can be mirrored to EndpointSlices per Endpoints subset. \
+                         {skipped} addresses were skipped"
+                    );
+                    let reason = "TooManyAddressesToMirror";
+                    self.recorder
+                        .record(&endpoints, EventType::Warning, reason, message);
+                }
+                actions
             }
             _ => Actions {
                 delete: existing,
                 ..Actions::default()
             },
         };
-        self.carry_out(key, actions).await
-    }
-}
-
-impl Mirroring {
-    async fn carry_out(&self, key: &ObjectKey, actions: Actions) -> Outcome {
-        for slice in &actions.create {
-            self.expectations.expect_creations(key, 1);
-            if let Err(status) = self.client.create(key.namespace(), slice).await {
-                self.expectations.creation_observed(key);
-                return if is_namespace_terminating(&status) {
-                    Ok(())
-                } else {
-                    Err(status.into())
-                };
-            }
-        }
-        for slice in &actions.update {
-            self.client.update(slice).await?;
-        }
-        for slice in &actions.delete {
-            match self
-                .client
-                .delete::<EndpointSlice>(key.namespace(), slice.name(), &Default::default())
-                .await
-            {
-                Err(status) if !is_not_found(&status) => return Err(status.into()),
-                _ => {}
-            }
-        }
-        Ok(())
+        self.slices.write(key, actions).await
     }
 }
 
@@ -140,19 +95,23 @@ fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     !selects && !skipped && !own && endpoints.annotation(LEADER_ELECTION).is_none()
 }
 
-fn plan(service: &Service, endpoints: &Endpoints, existing: Vec<EndpointSlice>) -> Actions {
-    let desired = mirrored(endpoints.subsets.as_deref().unwrap_or_default());
+/// The writes, and the number of addresses that are beyond the limit.
+fn plan(endpoints: &Endpoints, existing: Vec<EndpointSlice>) -> (Actions, usize) {
+    let (desired, skipped) = mirrored(endpoints.subsets.as_deref().unwrap_or_default());
     let mut families: Vec<String> = desired.iter().map(|d| d.address_type.clone()).collect();
     families.sort_unstable();
     families.dedup();
-    allocate(&template(service, endpoints), &families, desired, existing)
+    let template = template(endpoints);
+    let mut actions = allocate(&template, &families, desired, existing, MAX_ADDRESSES);
+    // A deletion in the foreground waits until no slice is left.
+    if endpoints.is_deleting() {
+        actions.create.clear();
+    }
+    (actions, skipped)
 }
 
-fn template(service: &Service, endpoints: &Endpoints) -> EndpointSlice {
+fn template(endpoints: &Endpoints) -> EndpointSlice {
     let mut labels: BTreeMap<String, String> = endpoints.labels().clone();
-    if is_headless(service) {
-        labels.insert(HEADLESS.into(), String::new());
-    }
     labels.insert(SERVICE_NAME.into(), endpoints.name().into());
     labels.insert(MANAGED_BY.into(), CONTROLLER.into());
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
@@ -163,7 +122,7 @@ fn template(service: &Service, endpoints: &Endpoints) -> EndpointSlice {
             namespace: endpoints.metadata.namespace.clone(),
             owner_references: Some(vec![owner_reference(endpoints)]),
             labels: Some(labels),
-            annotations: Some(annotations).filter(|all| !all.is_empty()),
+            annotations: Some(annotations),
             ..ObjectMeta::default()
         },
         address_type: String::new(),
@@ -173,9 +132,10 @@ fn template(service: &Service, endpoints: &Endpoints) -> EndpointSlice {
 }
 
 /// Each address appears once for each of its ports, however many subsets name it. Ports with the same addresses share slices.
+/// Also returns how many addresses were left out, those that are not ready first.
 ///
 /// Upstream: `RepackSubsets`.
-fn mirrored(subsets: &[EndpointSubset]) -> Vec<Desired> {
+fn mirrored(subsets: &[EndpointSubset]) -> (Vec<Desired>, usize) {
     // Addresses are numbered by their first mention. A subset without ports has the port `None`.
     let (mut addresses, mut numbers) = (Vec::new(), BTreeMap::new());
     let mut readiness: BTreeMap<_, BTreeMap<usize, bool>> = BTreeMap::new();
@@ -225,15 +185,15 @@ fn mirrored(subsets: &[EndpointSubset]) -> Vec<Desired> {
         });
         ports_of.entry(members).or_default().extend(port);
     }
-    let mut all = Vec::new();
+    let (mut all, mut skipped) = (Vec::new(), 0);
     for (members, ports) in ports_of {
-        all.extend(
-            members
-                .into_iter()
-                .filter_map(|(at, ready)| desired(addresses[at], ready, &ports)),
-        );
+        let mut members = Vec::from_iter(members);
+        members.sort_by_key(|(_, is_ready)| !is_ready);
+        skipped += members.len().saturating_sub(MAX_ADDRESSES);
+        let kept = members.into_iter().take(MAX_ADDRESSES);
+        all.extend(kept.filter_map(|(at, ready)| desired(addresses[at], ready, &ports)));
     }
-    all
+    (all, skipped)
 }
 
 /// None for what is no address.
@@ -273,7 +233,7 @@ mod tests {
         .expect("endpoints");
         assert!(is_mirrored(&service(json!(null)), &endpoints));
         assert!(!is_mirrored(&service(json!({"app": "db"})), &endpoints));
-        let actions = plan(&service(json!(null)), &endpoints, Vec::new());
+        let (actions, _) = plan(&endpoints, Vec::new());
         let text: Vec<String> = actions
             .create
             .iter()
@@ -299,12 +259,7 @@ mod tests {
             subsets: None,
             ..endpoints
         };
-        assert_eq!(
-            plan(&service(json!(null)), &none, actions.create.clone())
-                .delete
-                .len(),
-            2
-        );
+        assert_eq!(plan(&none, actions.create.clone()).0.delete.len(), 2);
     }
 
     #[test]
@@ -324,7 +279,56 @@ mod tests {
                 d.ports.len(),
             )
         };
-        let found: Vec<_> = mirrored(&subsets).iter().map(show).collect();
+        let found: Vec<_> = mirrored(&subsets).0.iter().map(show).collect();
         assert_eq!(found, [(Some(true), 2), (Some(false), 2)]);
+    }
+
+    fn endpoints(metadata: serde_json::Value, ready: usize, unready: usize) -> Endpoints {
+        let all =
+            (0..ready + unready).map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}));
+        let all = Vec::from_iter(all);
+        let subset = json!({"notReadyAddresses": all[..unready], "addresses": all[unready..]});
+        serde_json::from_value(json!({"metadata": metadata, "subsets": [subset]}))
+            .expect("endpoints")
+    }
+
+    #[test]
+    fn a_subset_has_one_slice_with_up_to_a_thousand_addresses() {
+        for (ready, unready, expected) in
+            [(250, 0, (250, 0)), (1001, 0, (1000, 1)), (999, 5, (999, 4))]
+        {
+            let (actions, skipped) = plan(&endpoints(json!({}), ready, unready), Vec::new());
+            assert_eq!(actions.create.len(), 1);
+            let all = actions.create[0].endpoints.iter().flatten();
+            let ready = all.filter(|e| e.conditions.as_ref().and_then(|c| c.ready) == Some(true));
+            assert_eq!((ready.count(), skipped), expected);
+        }
+    }
+
+    #[test]
+    fn slices_follow_the_metadata_of_their_endpoints() {
+        let annotated = |value: &str| json!({"annotations": {"a": value}});
+        let existing = plan(&endpoints(annotated("old"), 1, 0), Vec::new())
+            .0
+            .create;
+        // The annotations of the slices that are updated.
+        for (metadata, expected) in [
+            (annotated("old"), json!([])),
+            (annotated("new"), json!([{"a": "new"}])),
+            (json!({}), json!([null])),
+            (
+                json!({"annotations": {"a": "old", NOT_COPIED[0]: "{}"}}),
+                json!([]),
+            ),
+        ] {
+            let (actions, _) = plan(&endpoints(metadata, 1, 0), existing.clone());
+            let found = actions
+                .update
+                .iter()
+                .map(|slice| &slice.metadata.annotations);
+            assert_eq!(json!(Vec::from_iter(found)), expected);
+        }
+        let deleted = endpoints(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}), 1, 0);
+        assert_eq!(plan(&deleted, Vec::new()).0, Actions::default());
     }
 }

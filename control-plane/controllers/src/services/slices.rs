@@ -2,19 +2,21 @@
 //!
 //! Upstream: `pkg/controller/endpointslice`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found};
+use api_client::{EventRecorder, EventType, Informer, ObjectKey, Summaries};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
 
-use super::allocation::{Actions, Desired, allocate};
+use super::allocation::{Actions, Desired, MAX_ENDPOINTS, allocate};
+use super::managed::ManagedSlices;
 use super::metrics::{self, SliceMetrics};
 use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
@@ -24,59 +26,36 @@ use super::{
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
-use crate::support::{
-    Expectations, Meta, PodSummary, Selector, is_namespace_terminating, owner_reference,
-    route_dependents,
-};
+use crate::support::{Meta, PodSummary, is_controlled_by, owner_reference};
 
 pub(super) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const CONTROLLER: &str = "endpointslice-controller.k8s.io";
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
-/// Index: namespace and service of the slices that this controller manages.
-const BY_SERVICE: &str = "managed slices by service";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let batcher = route(context, queue);
     topology::route_nodes(context, queue);
-    let expectations = Arc::new(Expectations::default());
-    // Slices are never adopted.
-    route_dependents::<Service, EndpointSlice>(context, &batcher, expectations.clone(), |_| {
-        Selector::new(None)
-    });
-    let slices = context.informer::<EndpointSlice>();
-    slices.add_index(BY_SERVICE, |slice| {
-        let managed = slice
-            .labels()
-            .get(MANAGED_BY)
-            .is_some_and(|by| by == CONTROLLER);
-        let service = slice.labels().get(SERVICE_NAME).filter(|_| managed);
-        service
-            .map(|name| format!("{}/{name}", slice.namespace()))
-            .into_iter()
-            .collect()
-    });
     Arc::new(EndpointSlices {
-        client: context.client.clone(),
         recorder: context.recorder.clone(),
         services: context.informer(),
         pods: context.pod_summaries(),
         nodes: context.informer(),
-        slices,
-        expectations,
+        slices: ManagedSlices::new::<Service>(context, &batcher, CONTROLLER),
+        hinted: Mutex::default(),
         trigger_times: TriggerTimes::default(),
         metrics: SliceMetrics::default(),
     })
 }
 
 struct EndpointSlices {
-    client: Client,
     recorder: EventRecorder,
     services: Informer<Service>,
     pods: Summaries<PodSummary>,
     nodes: Informer<Node>,
-    slices: Informer<EndpointSlice>,
-    expectations: Arc<Expectations>,
+    slices: ManagedSlices,
+    /// The Services that got topology hints at their last reconciliation.
+    hinted: Mutex<HashSet<ObjectKey>>,
     trigger_times: TriggerTimes,
     metrics: SliceMetrics,
 }
@@ -86,7 +65,8 @@ impl Controller for EndpointSlices {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let Some(service) = self.services.get(key) else {
             // Its slices are the garbage collector's.
-            self.expectations.forget(key);
+            self.slices.forget(key);
+            self.hinted.lock().remove(key);
             self.trigger_times.forget(key);
             self.metrics.forget(key);
             return Ok(());
@@ -95,10 +75,9 @@ impl Controller for EndpointSlices {
             self.metrics.forget(key);
             return Ok(());
         };
-        if service.is_deleting() || !self.expectations.satisfied(key) {
+        let Some(existing) = self.slices.of(key) else {
             return Ok(());
-        }
-        let existing = self.slices.by_index(BY_SERVICE, &key.to_string());
+        };
         let pods = selected_pods(&self.pods, &service, selector);
         if pods.len() == pods_limit(&service) {
             let message = format!(
@@ -108,94 +87,86 @@ impl Controller for EndpointSlices {
             self.recorder
                 .record(&service, EventType::Warning, "TooManyEndpoints", message);
         }
-        let mut nodeless = false;
+        let mut skipped = None;
         let mut desired = Vec::new();
         for pod in pods.iter().filter(|pod| belongs(pod, true)) {
             let node = self.nodes.get(&ObjectKey::new("", &*pod.node));
             if node.is_none() && !publishes_not_ready(&service) {
-                nodeless = true;
+                skipped.get_or_insert(pod);
                 continue;
             }
             desired.extend(endpoints_of(&service, pod, node.as_deref()));
         }
-        if topology::is_auto(&service) {
-            self.add_hints(&service, &mut desired, &existing);
-        }
-        let template = template(&service);
-        let existing: Vec<EndpointSlice> = existing.iter().map(|slice| (**slice).clone()).collect();
+        self.add_topology_hints(key, &service, &mut desired);
         self.metrics.sync(key, &desired, &existing);
-        let mut actions = allocate(&template, &address_types(&service), desired, existing);
+        let mut actions = plan(&service, desired, existing);
         let trigger_time = self.trigger_times.observe(&service, &pods);
         for slice in actions.create.iter_mut().chain(&mut actions.update) {
             annotate(&mut slice.metadata, trigger_time);
         }
         metrics::count(&actions);
-        self.carry_out(key, actions).await?;
-        if nodeless {
-            return Err(Error::NotReady(format!(
-                "a pod of service {key} is on a node that is not known yet"
-            )));
-        }
-        Ok(())
+        let error = match (self.slices.write(key, actions).await, skipped) {
+            (Ok(()), None) => return Ok(()),
+            (Err(error), _) if error.is_routine() => return Err(error),
+            (Err(error), _) => error,
+            (Ok(()), Some(pod)) => Error::NotReady(format!(
+                "skipping Pod {} for Service {key}: Node {} Not Found",
+                pod.name(),
+                pod.node
+            )),
+        };
+        let message = format!("Error updating Endpoint Slices for Service {key}: {error}");
+        let reason = "FailedToUpdateEndpointSlices";
+        self.recorder
+            .record(&service, EventType::Warning, reason, message);
+        Err(error)
     }
 }
 
 impl EndpointSlices {
-    fn add_hints(
-        &self,
-        service: &Arc<Service>,
-        desired: &mut [Desired],
-        existing: &[Arc<EndpointSlice>],
-    ) {
-        let nodes = self.nodes.list();
-        let mut published = existing.iter().flat_map(|slice| &slice.endpoints).flatten();
-        let mut has_hints = published.any(|endpoint| endpoint.hints.is_some());
+    /// Also records the Events that say when hints begin and end.
+    fn add_topology_hints(&self, key: &ObjectKey, service: &Arc<Service>, desired: &mut [Desired]) {
+        const DISABLED: &str = "TopologyAwareHintsDisabled";
         for address_type in address_types(service) {
-            let family = desired
-                .iter_mut()
-                .filter(|d| d.address_type == address_type);
             let record = |event_type, reason, what: &dyn std::fmt::Display| {
                 let message = format!("{what}, addressType: {address_type}");
                 self.recorder.record(service, event_type, reason, message);
             };
-            match topology::add_hints(&nodes, family.map(|d| &mut d.endpoint).collect()) {
-                Err(why) => record(EventType::Warning, "TopologyAwareHintsDisabled", &why),
-                Ok(()) if has_hints => {}
-                Ok(()) => {
-                    has_hints = true;
-                    let what = "Topology Aware Hints has been enabled";
-                    record(EventType::Normal, "TopologyAwareHintsEnabled", &what);
+            if !topology::is_auto(service) {
+                if self.hinted.lock().remove(key) {
+                    let what = "Topology Aware Hints has been disabled";
+                    record(EventType::Warning, DISABLED, &what);
                 }
+                return;
+            }
+            let family = desired
+                .iter_mut()
+                .filter(|d| d.address_type == address_type);
+            let endpoints = family.map(|d| &mut d.endpoint).collect();
+            if let Err(why) = topology::add_hints(&self.nodes.list(), endpoints) {
+                self.hinted.lock().remove(key);
+                record(EventType::Warning, DISABLED, &why);
+            } else if self.hinted.lock().insert(key.clone()) {
+                let what = "Topology Aware Hints has been enabled";
+                record(EventType::Normal, "TopologyAwareHintsEnabled", &what);
             }
         }
     }
+}
 
-    async fn carry_out(&self, key: &ObjectKey, actions: Actions) -> Outcome {
-        for slice in &actions.create {
-            self.expectations.expect_creations(key, 1);
-            if let Err(status) = self.client.create(key.namespace(), slice).await {
-                self.expectations.creation_observed(key);
-                if is_namespace_terminating(&status) {
-                    return Ok(());
-                }
-                return Err(status.into());
-            }
-        }
-        for slice in &actions.update {
-            self.client.replace(slice, "").await?;
-        }
-        for slice in &actions.delete {
-            match self
-                .client
-                .delete::<EndpointSlice>(key.namespace(), slice.name(), &Default::default())
-                .await
-            {
-                Err(status) if !is_not_found(&status) => return Err(status.into()),
-                _ => {}
-            }
-        }
-        Ok(())
+/// A slice that is being deleted no longer counts, and one of a former Service is replaced. A Service that is being deleted
+/// keeps the slices that it has up to date, and gets no new ones.
+fn plan(service: &Service, desired: Vec<Desired>, existing: Vec<EndpointSlice>) -> Actions {
+    let living = existing.into_iter().filter(|slice| !slice.is_deleting());
+    let (own, foreign): (Vec<_>, Vec<_>) =
+        living.partition(|slice| is_controlled_by(slice, service));
+    let families = address_types(service);
+    let mut actions = allocate(&template(service), &families, desired, own, MAX_ENDPOINTS);
+    actions.delete.extend(foreign);
+    if service.is_deleting() {
+        actions.create.clear();
     }
+    actions
 }
 
 /// A slice of this service, still without endpoints.
@@ -380,5 +351,50 @@ mod tests {
         assert!(text(false, true, true).starts_with("IPv4 10.0.0.1:8080 011 z1 h hints=false"));
         assert!(text(false, false, false).starts_with("IPv4 10.0.0.1:8080 000"));
         assert!(text(true, false, true).starts_with("IPv4 10.0.0.1:8080 101"));
+    }
+
+    #[test]
+    fn slices_follow_the_life_of_their_service() {
+        let service = |uid: &str, deleted: Option<&str>| -> Service {
+            let metadata = json!({"name": "web", "uid": uid, "deletionTimestamp": deleted});
+            let service = json!({"metadata": metadata, "spec": {"ipFamilies": ["IPv4"]}});
+            serde_json::from_value(service).expect("a Service")
+        };
+        let desired = |address: &str| {
+            let pod = json!({"status": {"podIP": address}});
+            let pod = PodSummary::of(&serde_json::from_value(pod).expect("a pod"));
+            endpoints_of(&service("s", None), &pod, None)
+        };
+        let deleted = Some("2026-01-01T00:00:00Z");
+        let own = plan(&service("s", None), desired("10.0.0.1"), Vec::new()).create;
+        let mut terminating = own.clone();
+        terminating[0].metadata.deletion_timestamp =
+            service("s", deleted).metadata.deletion_timestamp;
+        // The numbers of creations, updates and deletions after the pod has changed.
+        for (what, service, existing, expected) in [
+            ("its own", service("s", None), &own[..], (0, 1, 0)),
+            ("terminating", service("s", None), &terminating, (1, 0, 0)),
+            ("a former Service's", service("new", None), &own, (1, 0, 1)),
+            (
+                "a deleted Service's",
+                service("s", deleted),
+                &own,
+                (0, 1, 0),
+            ),
+            (
+                "none of a deleted Service",
+                service("s", deleted),
+                &[],
+                (0, 0, 0),
+            ),
+        ] {
+            let actions = plan(&service, desired("10.0.0.2"), existing.to_vec());
+            let found = (
+                actions.create.len(),
+                actions.update.len(),
+                actions.delete.len(),
+            );
+            assert_eq!(found, expected, "{what}");
+        }
     }
 }

@@ -32,8 +32,6 @@ pub(super) enum NoHints {
         "Insufficient Node information: allocatable CPU or zone not specified on one or more nodes"
     )]
     NodeInformation,
-    #[error("Nodes only ready in one zone")]
-    OneZone,
     #[error("Insufficient number of endpoints ({0} endpoints, {1} zones)")]
     TooFewEndpoints(i128, usize),
     #[error(
@@ -115,37 +113,38 @@ pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> R
     Ok(())
 }
 
-/// The zone that each endpoint serves, given the one that it is in. As few as possible serve another.
+/// The zone that each endpoint serves, given the one that it is in. One serves another zone only if that
+/// zone lacks, or its own has in excess, at least a whole endpoint.
 fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<String>, NoHints> {
     let (total, count) = (cpus.values().sum::<i128>(), homes.len() as i128);
     match cpus.len() {
-        0 => return Err(NoHints::NodeInformation),
-        1 => return Err(NoHints::OneZone),
+        0 | 1 => return Err(NoHints::NodeInformation),
         zones if zones > homes.len() => return Err(NoHints::TooFewEndpoints(count, zones)),
         _ => {}
     }
     let minimum = |cpu: i128| (cpu * count * 100 - 1) / (total * MAX_LOAD_PERCENT) + 1;
-    let mut places: BTreeMap<&str, i128> = cpus
-        .iter()
-        .map(|(zone, cpu)| (*zone, minimum(*cpu)))
-        .collect();
-    let spare = count - places.values().sum::<i128>();
-    if spare < 0 {
+    if cpus.values().map(|cpu| minimum(*cpu)).sum::<i128>() > count {
         return Err(NoHints::Overload(count, cpus.len()));
     }
-    let living = |zone: &str| homes.iter().filter(|home| *home == zone).count() as i128;
-    let living: BTreeMap<&str, i128> = cpus.keys().map(|zone| (*zone, living(zone))).collect();
-    for _ in 0..spare {
-        // To the zone that is furthest below its share; among equals to one whose own endpoint can stay.
-        let need = |(zone, places): &(&&str, &mut i128)| {
-            (
-                cpus[**zone] * count - **places * total,
-                living[**zone] > **places,
-            )
+    let mut places: BTreeMap<&str, i128> = cpus.keys().map(|zone| (*zone, 0)).collect();
+    for home in homes {
+        *places.entry(home).or_default() += 1;
+    }
+    loop {
+        // What each zone has beyond its share, where `total` is one endpoint.
+        let excess = cpus.iter().map(|(zone, cpu)| {
+            let share = (cpu * count).max(minimum(*cpu) * total);
+            (places[zone] * total - share, *zone)
+        });
+        let (Some((most, giver)), Some((least, receiver))) = (excess.clone().max(), excess.min())
+        else {
+            break;
         };
-        if let Some((_, places)) = places.iter_mut().max_by_key(need) {
-            *places += 1;
+        if most.max(-least) < total || 2 * most.min(-least) < total {
+            break;
         }
+        *places.entry(giver).or_default() -= 1;
+        *places.entry(receiver).or_default() += 1;
     }
     let stays = |home: &String| {
         let left = places.get_mut(home.as_str()).filter(|left| **left > 0)?;
@@ -182,9 +181,12 @@ mod tests {
         check(&[1, 1], "aaaabbb", Ok("aaaabbb"));
         check(&[1, 1], "aaabbbb", Ok("aaabbbb"));
         check(&[3, 1], "aabb", Ok("aaba"));
-        check(&[1, 1], "ac", Ok("ab"));
+        check(&[58, 42], "aaaaabbbbb", Ok("aaaaabbbbb"));
+        check(&[60, 40], "aaaaabbbbb", Ok("aaaaabbbba"));
+        check(&[1, 1, 1], "aaaabbbbcc", Ok("aaaabbbccc"));
+        check(&[1, 1], "ac", Ok("ac"));
         check(&[1, 1, 1], "abca", Err(NoHints::Overload(4, 3)));
         check(&[1, 1, 1], "ab", Err(NoHints::TooFewEndpoints(2, 3)));
-        check(&[1], "aa", Err(NoHints::OneZone));
+        check(&[1], "aa", Err(NoHints::NodeInformation));
     }
 }

@@ -44,6 +44,10 @@ impl TriggerTimes {
         earliest
     }
 
+    pub(super) fn has_observed(&self, service: &ObjectKey) -> bool {
+        self.0.lock().contains_key(service)
+    }
+
     pub(super) fn forget(&self, service: &ObjectKey) {
         self.0.lock().remove(service);
     }
