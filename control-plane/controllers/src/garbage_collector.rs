@@ -1,8 +1,8 @@
 //! Garbage collector: deletes objects whose owners are gone, in the background or before their owner, or orphans them.
 //!
 //! All resources that can be deleted are watched (`monitor`), and `graph` remembers who owns whom. The graph is enough to keep
-//! an object. To delete one it must be proven that each owner is gone (`objects`), and the deletion carries the uid and
-//! resourceVersion that it was decided on.
+//! an object. To delete one it must be proven that each owner is gone (`objects`), and the deletion holds only for the
+//! uid and the owners that it was decided on.
 //!
 //! Upstream: `pkg/controller/garbagecollector`.
 
@@ -238,14 +238,21 @@ impl GarbageCollector {
                 .map(|n| n.identity.clone())
                 .collect()
         };
+        let mut outcome = Ok(());
         for dependent in &dependents {
-            if let Some(latest) = self.objects.get(dependent).await? {
-                let references = latest.owner_references.iter();
-                let kept: Vec<_> = references.filter(|r| r.uid != owner.identity.uid).collect();
-                self.keep_references(dependent, &latest, kept).await?;
-            }
+            outcome = outcome.and(self.orphan(dependent, &owner.identity).await);
         }
+        outcome?;
         self.remove_finalizer(&owner.identity, ORPHAN).await
+    }
+
+    async fn orphan(&self, dependent: &Identity, owner: &Identity) -> Outcome {
+        let Some(latest) = self.objects.get(dependent).await? else {
+            return Ok(());
+        };
+        let references = latest.owner_references.iter();
+        let kept = references.filter(|r| r.uid != owner.uid).collect();
+        self.keep_references(dependent, &latest, kept).await
     }
 
     /// Takes all other owner references off the object.

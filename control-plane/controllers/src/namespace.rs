@@ -7,7 +7,7 @@
 
 mod conditions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
@@ -25,6 +28,9 @@ use crate::support::Meta;
 use conditions::updated_conditions;
 
 const FINALIZER: &str = "kubernetes";
+/// Until all masters know of the deletion, and writes that they had admitted are stored, objects can still appear. So the
+/// last pass over a namespace begins no sooner than this.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Between two looks at content that is not gone yet.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
@@ -55,6 +61,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         context: context.clone(),
         queue: queue.clone(),
         namespaces,
+        noticed: Mutex::default(),
     })
 }
 
@@ -62,6 +69,8 @@ struct NamespaceController {
     context: Context,
     queue: Queue,
     namespaces: Informer<Namespace>,
+    /// The deletion timestamp of each namespace, and when it was first seen here: the masters' clocks may differ.
+    noticed: Mutex<HashMap<ObjectKey, (Option<Time>, Instant)>>,
 }
 
 /// What was found and could not be done in one pass over a namespace.
@@ -91,6 +100,7 @@ impl Controller for NamespaceController {
             .get(key)
             .filter(|namespace| namespace.is_deleting())
         else {
+            self.noticed.lock().remove(key);
             return Ok(());
         };
         let namespace: Namespace = match self.context.client.get(None, &key.name).await {
@@ -102,10 +112,15 @@ impl Controller for NamespaceController {
             return Ok(());
         }
         let namespace = self.set_terminating(namespace).await?;
+        let grace = self.grace_left(key, &namespace);
         let findings = self.delete_content(&key.name).await?;
         let namespace = self.report(namespace, &findings).await?;
         if findings.is_clean() {
-            return self.finalize(namespace).await;
+            if grace.is_zero() {
+                return self.finalize(namespace).await;
+            }
+            self.queue.add_after(key.clone(), grace);
+            return Ok(());
         }
         let waited = namespace
             .metadata
@@ -132,6 +147,15 @@ fn is_held(namespace: &Namespace) -> bool {
 }
 
 impl NamespaceController {
+    fn grace_left(&self, key: &ObjectKey, namespace: &Namespace) -> Duration {
+        let deleted = &namespace.metadata.deletion_timestamp;
+        let mut noticed = self.noticed.lock();
+        let known = noticed.get(key).filter(|(known, _)| known == deleted);
+        let since = known.map_or_else(Instant::now, |(_, since)| *since);
+        noticed.insert(key.clone(), (deleted.clone(), since));
+        GRACE_PERIOD.saturating_sub(since.elapsed())
+    }
+
     async fn set_terminating(&self, mut namespace: Namespace) -> Outcome<Namespace> {
         let status = namespace.status.get_or_insert_default();
         if status.phase.as_deref() == Some("Terminating") {
@@ -195,7 +219,7 @@ impl NamespaceController {
         };
         match result.await {
             Ok(()) => {}
-            Err(status) if is_not_found(&status) || status.code == 405 => {}
+            Err(status) if is_unsupported(&status) => {}
             Err(status) => findings.deletion_failures.push(status.to_string()),
         }
     }
@@ -292,8 +316,11 @@ async fn delete_all(
         let is_whole = !found && pages.token.is_none();
         found |= !items.is_empty();
         if found && is_whole && resource.can("deletecollection") {
-            delete(client, pages.collection).await?;
-            break;
+            match delete(client, pages.collection.clone()).await {
+                // An aggregated API may announce the verb without serving it.
+                Err(status) if is_unsupported(&status) => {}
+                deleted => return deleted.map(|()| true),
+            }
         }
         items.retain(|item| item.deletion_timestamp.is_none());
         for items in items.chunks(DELETIONS_LIMIT) {
@@ -303,6 +330,7 @@ async fn delete_all(
             join_all(deletions)
                 .await
                 .into_iter()
+                .filter(|deleted| !deleted.as_ref().is_err_and(is_unsupported))
                 .collect::<Result<(), _>>()?;
         }
     }
@@ -312,16 +340,12 @@ async fn delete_all(
 /// In the background: the dependents are in the namespace too and go on their own.
 async fn delete(client: &Client, path: String) -> Result<(), Status> {
     let body = br#"{"kind":"DeleteOptions","apiVersion":"v1","propagationPolicy":"Background"}"#;
-    match client
-        .raw(
-            Verb::Delete,
-            path,
-            "application/json",
-            Bytes::from_static(body),
-        )
-        .await
-    {
-        Err(status) if !is_not_found(&status) => Err(status),
-        _ => Ok(()),
-    }
+    let body = Bytes::from_static(body);
+    let deleted = client.raw(Verb::Delete, path, "application/json", body);
+    deleted.await.map(drop)
+}
+
+/// Whether there is nothing at the path, or nothing that takes this verb.
+fn is_unsupported(status: &Status) -> bool {
+    is_not_found(status) || status.code == 405
 }

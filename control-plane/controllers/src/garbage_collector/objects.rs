@@ -62,17 +62,30 @@ impl Objects {
         Ok(found.map_or(Owner::Absent, |found| Owner::Exists(Box::new(found))))
     }
 
-    /// Deletes the object, unless it has changed since `latest` was read.
+    /// Deletes the object, unless its owners have changed since `latest` was read.
     pub(super) async fn delete(
         &self,
         object: &Identity,
         latest: &Metadata,
         policy: Propagation,
     ) -> Outcome {
-        let preconditions = json!({"uid": latest.uid, "resourceVersion": latest.resource_version});
-        let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy,
-            "preconditions": preconditions});
-        self.write(Verb::Delete, object, JSON, options).await
+        let delete = |version: Option<&str>| {
+            let preconditions = json!({"uid": latest.uid, "resourceVersion": version});
+            let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy,
+                "preconditions": preconditions});
+            self.write(Verb::Delete, object, JSON, options)
+        };
+        let outcome = delete(Some(&latest.resource_version)).await;
+        if !matches!(&outcome, Err(Error::Api(status)) if status.is_conflict()) {
+            return outcome;
+        }
+        // An object that is written all the time would never be deleted at the version that was read.
+        match self.get(object).await? {
+            None => Ok(()),
+            Some(now) if now.deletion_timestamp.is_some() => outcome,
+            Some(now) if now.owner_references == latest.owner_references => delete(None).await,
+            Some(_) => outcome,
+        }
     }
 
     /// Replaces one field of the object's metadata, unless the object has changed since `latest` was read.

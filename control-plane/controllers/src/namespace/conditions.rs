@@ -37,7 +37,7 @@ const OK_CONDITIONS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-/// The current conditions brought up to date; one that says the same as before keeps its time.
+/// The current conditions brought up to date; one whose status stays keeps its time.
 pub(super) fn updated_conditions(
     current: &[NamespaceCondition],
     findings: &RemainingContent,
@@ -49,7 +49,7 @@ pub(super) fn updated_conditions(
             Some((reason, message)) => ("True", reason, message),
             None => ("False", reason, message.to_owned()),
         };
-        let condition = NamespaceCondition {
+        let mut condition = NamespaceCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
@@ -59,12 +59,10 @@ pub(super) fn updated_conditions(
         match conditions.iter_mut().find(|c| c.type_ == kind) {
             None => conditions.push(condition),
             Some(old) => {
-                let same = old.status == condition.status
-                    && old.reason == condition.reason
-                    && old.message == condition.message;
-                if !same {
-                    *old = condition;
+                if old.status == condition.status {
+                    condition.last_transition_time = old.last_transition_time.take();
                 }
+                *old = condition;
             }
         }
     }
@@ -76,7 +74,7 @@ fn complaint(kind: &str, findings: &RemainingContent) -> Option<(&'static str, S
         "NamespaceDeletionDiscoveryFailure" if !findings.discovery_failures.is_empty() => {
             let failures = &findings.discovery_failures;
             let message = format!(
-                "Discovery failed for some groups, {} failing: {}",
+                "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
                 failures.len(),
                 failures.join(", ")
             );
@@ -150,6 +148,16 @@ mod tests {
             updated_conditions(&conditions, &findings, at(9)),
             conditions,
             "nothing new, no new times"
+        );
+        let fewer = RemainingContent {
+            remaining: BTreeMap::from([("pods".into(), 1)]),
+            ..RemainingContent::default()
+        };
+        let later = updated_conditions(&conditions, &fewer, at(9));
+        let times = later.iter().flat_map(|c| &c.last_transition_time);
+        assert_eq!(
+            Vec::from_iter(times.map(|time| time.0.as_second())),
+            [1, 1, 1, 1, 9]
         );
         let clean = updated_conditions(&conditions, &RemainingContent::default(), at(9));
         assert!(clean.iter().all(|c| c.status == "False") && clean.len() == 5);
