@@ -80,7 +80,8 @@ fn corrected(namespace: &str, current: Option<&ConfigMap>, root_ca: &str) -> Opt
         },
         ..ConfigMap::default()
     });
-    if map.data.as_ref() == Some(&data) && map.annotation(DESCRIPTION_KEY).is_some() {
+    let description = map.annotation(DESCRIPTION_KEY).unwrap_or_default();
+    if map.data.as_ref() == Some(&data) && !description.is_empty() {
         return None;
     }
     map.data = Some(data);
@@ -100,6 +101,12 @@ mod tests {
         let map = corrected("ns", None, "PEM").expect("new");
         assert_eq!(corrected("ns", Some(&map), "PEM"), None);
         assert!(corrected("ns", Some(&map), "OTHER").is_some());
+        let mut undescribed = map.clone();
+        undescribed.metadata.annotations = Some([(DESCRIPTION_KEY.into(), String::new())].into());
+        assert_eq!(
+            corrected("ns", Some(&undescribed), "PEM").as_ref(),
+            Some(&map)
+        );
         let tampered = ConfigMap {
             data: None,
             ..map.clone()

@@ -94,7 +94,10 @@ fn signed<'a>(
 fn signing_token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     let (id, key) = (data(secret, "token-id"), data(secret, "token-secret"));
     let good = is_token(secret)
-        && !id.is_empty()
+        && id.len() == 6
+        && id
+            .bytes()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
         && secret.name().strip_prefix(TOKEN_NAME_PREFIX) == Some(id)
         && !key.is_empty()
         && !has_expired(secret, now)
@@ -165,6 +168,7 @@ mod tests {
         let now = Timestamp::from_second(1000).expect("a time");
         let signs = |secret: Secret| signing_token(&secret, now).is_some();
         assert!(signs(token("abcdef", |_| {})));
+        assert!(!signs(token("abcdefg", |_| {})) && !signs(token("abc-ef", |_| {})));
         let refused: [fn(&mut serde_json::Value); 6] = [
             |s| s["metadata"]["namespace"] = json!("default"),
             |s| s["metadata"]["name"] = json!("bootstrap-token-ghijkl"),

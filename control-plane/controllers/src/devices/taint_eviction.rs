@@ -4,6 +4,7 @@
 //!
 //! Upstream: `pkg/controller/devicetainteviction`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use api_client::devices::{
@@ -17,6 +18,7 @@ use k8s_openapi::api::resource::v1::{
     ResourceSlice,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 
 use crate::context::{Context, Controller, Queue, until};
 use crate::error::Outcome;
@@ -38,15 +40,13 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
     slices.add_index(BY_TAINTED_POOL, |slice| {
-        let mut taints = slice.spec.devices.iter().flatten().flat_map(no_execute);
-        taints.next().map(|_| pool_of(slice)).into_iter().collect()
+        Vec::from_iter(is_tainted(slice).then(|| pool_of(slice)))
     });
     let keys = queue.clone();
     pods.on_change(move |change| {
-        if let Change::Applied { new, .. } = change
-            && claim_names(new).next().is_some()
-        {
-            keys.add(ObjectKey::of(new.as_ref()));
+        let pod = change.object().as_ref();
+        if claim_names(pod).next().is_some() {
+            keys.add(ObjectKey::of(pod));
         }
     });
     let keys = queue.clone();
@@ -54,7 +54,11 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let (keys, allocated, offered) = (queue.clone(), claims.clone(), slices.clone());
     slices.on_change(move |change| {
         let pool = pool_of(change.object());
-        if !offered.by_index(BY_TAINTED_POOL, &pool).is_empty() {
+        let was_tainted = match change {
+            Change::Applied { old, .. } => old.as_deref().is_some_and(is_tainted),
+            Change::Deleted(last) => is_tainted(last),
+        };
+        if was_tainted || offered.count_by_index(BY_TAINTED_POOL, &pool) > 0 {
             let claims = allocated.by_index(BY_POOL, &pool);
             claims
                 .iter()
@@ -67,6 +71,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         pods,
         claims,
         slices,
+        evictions: Mutex::default(),
     })
 }
 
@@ -87,6 +92,11 @@ fn no_execute(device: &Device) -> impl Iterator<Item = &DeviceTaint> {
     taints.filter(|taint| taint.effect == "NoExecute")
 }
 
+fn is_tainted(slice: &ResourceSlice) -> bool {
+    let mut devices = slice.spec.devices.iter().flatten();
+    devices.any(|device| no_execute(device).next().is_some())
+}
+
 fn enqueue_consumers(claim: &ResourceClaim, queue: &Queue) {
     for consumer in consumers(claim).iter().filter(|c| c.resource == "pods") {
         queue.add(ObjectKey::new(claim.namespace(), &consumer.name));
@@ -99,11 +109,21 @@ struct DeviceTaintEviction {
     pods: Informer<Pod>,
     claims: Informer<ResourceClaim>,
     slices: Informer<ResourceSlice>,
+    /// With the uid of each pod.
+    evictions: Mutex<HashMap<ObjectKey, (String, Eviction)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Eviction {
+    Scheduled,
+    /// The informer may not show the deletion yet.
+    Done,
 }
 
 #[async_trait]
 impl Controller for DeviceTaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let known = self.evictions.lock().remove(key);
         let Some(pod) = self
             .pods
             .get(key)
@@ -111,28 +131,39 @@ impl Controller for DeviceTaintEviction {
         else {
             return Ok(());
         };
+        let known = known
+            .filter(|(uid, _)| uid == pod.uid())
+            .map(|(_, state)| state);
+        let record = |message: &str| {
+            let (recorder, reason) = (&self.context.recorder, "DeviceTaintManagerEviction");
+            recorder.record(&pod, EventType::Normal, reason, message);
+        };
         let now = self.context.now();
-        match self.eviction_time(&pod, now) {
-            None => Ok(()),
+        let state = match self.eviction_time(&pod, now) {
+            _ if known == Some(Eviction::Done) => Eviction::Done,
+            None => {
+                if known.is_some() {
+                    record("Cancelling deletion");
+                }
+                return Ok(());
+            }
             Some(at) if at > now => {
                 self.queue.add_after(key.clone(), until(now, at));
-                Ok(())
+                Eviction::Scheduled
             }
             Some(_) => {
-                let recorder = &self.context.recorder;
-                recorder.record(
-                    &pod,
-                    EventType::Normal,
-                    "DeviceTaintManagerEviction",
-                    "Marking for deletion",
-                );
+                record("Marking for deletion");
                 let why = (
                     "DeletionByDeviceTaintManager",
                     "Device Taint manager: deleting due to NoExecute taint",
                 );
-                delete_disrupted(&self.context.client, &pod, why, now).await
+                delete_disrupted(&self.context.client, &pod, why, now).await?;
+                Eviction::Done
             }
-        }
+        };
+        let mut evictions = self.evictions.lock();
+        evictions.insert(key.clone(), (pod.uid().to_owned(), state));
+        Ok(())
     }
 }
 

@@ -52,15 +52,17 @@ struct UnusedTokens {
 impl Controller for UnusedTokens {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let now = self.context.now();
+        let mut outcome = Ok(());
         if self.has_tracked_long_enough(now).await? {
             for secret in self.secrets.list() {
                 if self.is_generated(&secret) && !self.is_mentioned(&secret) {
-                    self.retire(&secret, now).await?;
+                    // A Secret that cannot be written does not keep the others valid.
+                    outcome = outcome.and(self.retire(&secret, now).await);
                 }
             }
         }
         self.queue.add_after(key.clone(), INTERVAL);
-        Ok(())
+        outcome
     }
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use api_client::storage::{BY_CLAIM, claim_keys, claim_names, is_made_for};
 use api_client::{Change, Informer, ObjectKey};
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use super::{is_unsettled, settle};
 use crate::context::{Context, Controller, Queue};
 use crate::error::Outcome;
-use crate::support::{Meta, controller_of, node_name};
+use crate::support::{Meta, node_name};
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// Index: the namespace of every claim whose finalizer is to be put on or taken off.
@@ -85,10 +85,11 @@ impl Controller for Claims {
             pods.retain(|pod| claim_names(pod).next().is_some());
             due.retain(|claim| !claim.is_deleting() || !pods.iter().any(|pod| uses(pod, claim)));
         }
+        // A claim that cannot be written does not hold up the others.
         futures::stream::iter(due)
             .map(|claim| async move { settle(client, claim.as_ref(), FINALIZER).await })
             .buffer_unordered(PARALLEL_WRITES)
-            .try_collect()
+            .fold(Ok(()), |all: Outcome, one| std::future::ready(all.and(one)))
             .await
     }
 }
@@ -101,21 +102,13 @@ impl Claims {
     }
 }
 
-/// Whether the pod keeps a deleted claim.
-///
-/// A pod that waits for a node does so only if it stands alone: nobody would recreate it with another claim. One that has
-/// a controller does not, as upstream, so that a StatefulSet whose pod cannot be placed is fixed by deleting the claim.
+/// Whether the pod keeps a deleted claim. One without a node does not: it can never start with that claim, and waits for a
+/// new one of the same name.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    let is_placed = !node_name(pod).is_empty();
-    let waits_alone = !pod.is_deleting() && controller_of(pod).is_none();
-    claim_names(pod).any(|(name, is_ephemeral)| {
-        name == claim.name()
-            && if is_ephemeral {
-                is_placed && !is_shut_down(pod) && is_made_for(claim, pod)
-            } else {
-                is_placed || waits_alone
-            }
-    })
+    !node_name(pod).is_empty()
+        && claim_names(pod).any(|(name, is_ephemeral)| {
+            name == claim.name() && (!is_ephemeral || !is_shut_down(pod) && is_made_for(claim, pod))
+        })
 }
 
 /// The node agent is done with the pod, or it was deleted by force. Only finalizers may still keep it, and these may wait
@@ -149,7 +142,7 @@ mod tests {
         let alone = || json!({"uid": "p"});
         check(true, "placed", alone(), "n", named.clone());
         check(false, "another claim", alone(), "n", other);
-        check(true, "waits alone", alone(), "", named.clone());
+        check(false, "waits alone", alone(), "", named.clone());
         check(
             false,
             "waits, and would be recreated",
