@@ -120,12 +120,14 @@ impl<K: Replicated> ReplicaController<K> {
         let mut doubtful = orphans(self.pods.informer(), Meta::namespace(owner), selector);
         let (mut active, mut terminating) = (Vec::new(), 0);
         for pod in self.pods.by_owner(Meta::uid(owner)) {
-            if pod.metadata.controller.as_deref() != Some(Meta::uid(owner)) || pod.is_terminal {
+            let is_owned = pod.metadata.controller.as_deref() == Some(Meta::uid(owner))
+                && pod.metadata.key.namespace == Meta::namespace(owner);
+            if !is_owned || pod.is_terminal {
                 continue;
             }
             doubtful.retain(|orphan| orphan.uid() != pod.uid());
             if pod.is_deleting {
-                terminating += 1;
+                terminating += usize::from(selector.matches(pod.labels()));
             } else if selector.matches(pod.labels()) {
                 active.push(pod);
             } else {
@@ -138,18 +140,13 @@ impl<K: Replicated> ReplicaController<K> {
         Ok((active, terminating))
     }
 
-    /// Pods of every owner under the same higher owner (all ReplicaSets of one Deployment).
+    /// Pods of every owner under the same higher owner (all ReplicaSets of one Deployment); none without a higher owner.
     fn related_pods(&self, owner: &K) -> Vec<Arc<PodSummary>> {
-        match controller_of(owner) {
-            None => self.pods.by_owner(Meta::uid(owner)),
-            Some(higher) => {
-                let siblings = self.owners.by_owner(&higher.uid);
-                siblings
-                    .iter()
-                    .flat_map(|sibling| self.pods.by_owner(Meta::uid(sibling.as_ref())))
-                    .collect()
-            }
-        }
+        let siblings = controller_of(owner).map(|higher| self.owners.by_owner(&higher.uid));
+        let siblings = siblings.into_iter().flatten();
+        siblings
+            .flat_map(|sibling| self.pods.by_owner(Meta::uid(sibling.as_ref())))
+            .collect()
     }
 }
 
@@ -179,9 +176,7 @@ impl<K: Replicated> Controller for ReplicaController<K> {
             let changed = owner.with_status(status.clone());
             self.context.client.replace(&changed, "status").await?;
         }
-        if let Some(failure) = failure {
-            return Err(failure);
-        }
+        // Also after a failure: its retry may be many minutes away.
         let min_ready_seconds = owner.min_ready_seconds();
         if status.ready_replicas != status.available_replicas {
             let fallback = Duration::from_secs(u64::try_from(min_ready_seconds).unwrap_or(0));
@@ -189,6 +184,6 @@ impl<K: Replicated> Controller for ReplicaController<K> {
             let wait = next_availability(pods, min_ready_seconds, now).unwrap_or(fallback);
             self.queue.add_after(key.clone(), wait);
         }
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
 }

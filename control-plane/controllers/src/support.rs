@@ -21,7 +21,7 @@ mod routing;
 mod scaled;
 mod turns;
 
-pub(crate) use adoption::claim_objects;
+pub(crate) use adoption::{claim_matching, claim_objects};
 pub(crate) use backoff::Backoff;
 pub(crate) use batching::{Batcher, Churn, LONG_BATCH, SHORT_BATCH};
 pub(crate) use corev1_helpers::has_labels;

@@ -27,12 +27,13 @@ impl Claim {
     /// Decides about `object` from the point of view of `owner`. `matches` is the selector's verdict.
     fn decide(owner: &impl Meta, object: &impl Meta, matches: bool) -> Self {
         match controller_of(object) {
+            // Anybody can write an owner reference, but it counts only within a namespace.
+            _ if object.namespace() != owner.namespace() => Self::Ignore,
             Some(reference) if reference.uid != owner.uid() => Self::Ignore,
             Some(_) if matches => Self::Owned,
             Some(_) if owner.is_deleting() => Self::Ignore,
             Some(_) => Self::Release,
             None if owner.is_deleting() || !matches || object.is_deleting() => Self::Ignore,
-            None if object.namespace() != owner.namespace() => Self::Ignore,
             None => Self::Adopt,
         }
     }
@@ -47,14 +48,22 @@ pub(crate) async fn claim_objects<O: Kind, K: Kind>(
     candidates: Vec<Arc<K>>,
     adopted_finalizer: Option<&str>,
 ) -> Outcome<Vec<Arc<K>>> {
+    let matches = |object: &K| selector.matches(Meta::labels(object));
+    claim_matching(client, owner, &matches, candidates, adopted_finalizer).await
+}
+
+/// As [`claim_objects`], for an owner that asks for more than labels.
+pub(crate) async fn claim_matching<O: Kind, K: Kind>(
+    client: &Client,
+    owner: &O,
+    matches: &(dyn Fn(&K) -> bool + Sync),
+    candidates: Vec<Arc<K>>,
+    adopted_finalizer: Option<&str>,
+) -> Outcome<Vec<Arc<K>>> {
     let mut claimed = Vec::with_capacity(candidates.len());
     let mut checked = false;
     for object in candidates {
-        match Claim::decide(
-            owner,
-            object.as_ref(),
-            selector.matches(Meta::labels(object.as_ref())),
-        ) {
+        match Claim::decide(owner, object.as_ref(), matches(object.as_ref())) {
             Claim::Ignore => {}
             Claim::Owned => claimed.push(object),
             Claim::Release => release(client, owner, object.as_ref()).await?,
@@ -115,7 +124,10 @@ async fn adopt<O: Kind, K: Kind>(
 async fn release<O: Kind, K: Kind>(client: &Client, owner: &O, object: &K) -> Outcome {
     let references = json!([{"$patch": "delete", "uid": Meta::uid(owner)}]);
     let body = json!({"metadata": {"ownerReferences": references, "uid": Meta::uid(object)}});
-    patch(client, object, body).await.map(drop)
+    match patch(client, object, body).await {
+        Err(Error::Api(status)) if is_invalid(&status) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 async fn patch<K: Kind>(
@@ -129,7 +141,7 @@ async fn patch<K: Kind>(
         .await
     {
         Ok(patched) => Ok(Some(patched)),
-        Err(status) if is_not_found(&status) || is_invalid(&status) => Ok(None),
+        Err(status) if is_not_found(&status) => Ok(None),
         Err(status) => Err(status.into()),
     }
 }
@@ -176,5 +188,15 @@ mod tests {
         check(false, None, true, true, Claim::Ignore);
         check(false, None, false, false, Claim::Ignore);
         check(true, None, true, false, Claim::Ignore);
+    }
+
+    #[test]
+    fn objects_of_other_namespaces_are_ignored() {
+        for (controller, matches) in [(Some("me"), true), (Some("me"), false), (None, true)] {
+            let mut foreign = pod("pod", controller, false);
+            foreign.metadata.namespace = Some("other".into());
+            let claim = Claim::decide(&pod("me", None, false), &foreign, matches);
+            assert_eq!(claim, Claim::Ignore, "{controller:?} {matches}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Questions about pods that several controllers ask, and the order in which surplus pods are deleted.
 
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl Readiness {
         }
     }
 
-    fn ready_since(self) -> Option<Timestamp> {
+    pub(crate) fn ready_since(self) -> Option<Timestamp> {
         self.changed.filter(|_| self.is_ready)
     }
 
@@ -157,43 +157,31 @@ pub(crate) fn pods_to_delete(
             *on_node.entry(&pod.node).or_default() += 1;
         }
         let rank = |pod: &PodSummary| on_node.get(&*pod.node).copied().unwrap_or(0);
-        chosen.sort_by(|a, b| deletion_order(a, b, rank(a), rank(b), now));
+        chosen.sort_by(|a, b| {
+            let key = |pod: &PodSummary| deletion_key(pod, rank(pod), now);
+            key(a).cmp(&key(b)).then_with(|| a.uid().cmp(b.uid()))
+        });
     }
     chosen.truncate(count);
     chosen
 }
 
-/// Less means: deleted earlier.
-fn deletion_order(
-    a: &PodSummary,
-    b: &PodSummary,
-    rank_a: usize,
-    rank_b: usize,
-    now: Timestamp,
-) -> Ordering {
-    let assigned = |pod: &PodSummary| !pod.node.is_empty();
-    let age = |a: Timestamp, b: Timestamp| {
-        if a == b {
-            Ordering::Equal
-        } else {
-            logarithmic_age(a, now).cmp(&logarithmic_age(b, now))
-        }
-    };
-    assigned(a)
-        .cmp(&assigned(b))
-        .then_with(|| a.phase_rank.cmp(&b.phase_rank))
-        .then_with(|| a.readiness.is_ready.cmp(&b.readiness.is_ready))
-        .then_with(|| a.deletion_cost.cmp(&b.deletion_cost))
-        .then_with(|| rank_b.cmp(&rank_a))
-        .then_with(
-            || match (a.readiness.ready_since(), b.readiness.ready_since()) {
-                (Some(at), Some(bt)) if at != bt => age(at, bt).then_with(|| a.uid().cmp(b.uid())),
-                _ => Ordering::Equal,
-            },
-        )
-        .then_with(|| b.restarts.cmp(&a.restarts))
-        .then_with(|| age(a.created, b.created))
-        .then_with(|| a.uid().cmp(b.uid()))
+/// Pods with a lower key are deleted earlier.
+///
+/// Upstream (`ActivePodsWithRanks`) lets the uid decide between pods that became ready at similar times. That is no total order,
+/// and Rust's sort may panic without one. Here the uid, which is random, decides last.
+fn deletion_key(pod: &PodSummary, rank: usize, now: Timestamp) -> impl Ord + use<> {
+    let ready_since = pod.readiness.ready_since();
+    (
+        !pod.node.is_empty(),
+        pod.phase_rank,
+        pod.readiness.is_ready,
+        pod.deletion_cost,
+        Reverse(rank),
+        ready_since.map(|since| logarithmic_age(since, now)),
+        Reverse(pod.restarts),
+        logarithmic_age(pod.created, now),
+    )
 }
 
 /// Ages are compared by magnitude, so that among pods of about the same age the choice is spread.
@@ -262,5 +250,21 @@ mod tests {
         assert!(is_available(&pod, 10, at("2026-01-01T00:00:10Z")));
         let wait = next_availability([&pod], 10, at("2026-01-01T00:00:04Z"));
         assert_eq!(wait, Some(Duration::from_secs(6)));
+    }
+
+    #[test]
+    fn many_pods_of_similar_age_have_one_order() {
+        let now = "2026-01-01T01:00:00Z".parse().expect("a time");
+        let similar = |at: usize| {
+            let value = json!({"metadata": {"uid": (at * 37 % 101).to_string()}, "status": {
+                "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": format!("2026-01-01T00:00:0{}Z", at % 3)}],
+                "containerStatuses": [{"name": "c", "ready": true, "image": "", "imageID": "", "restartCount": at % 4}]}});
+            PodSummary::of(&serde_json::from_value(value).expect("a pod"))
+        };
+        let mut pods: Vec<_> = (0..100).map(similar).collect();
+        let chosen = pods_to_delete(&pods, &[], 25, now);
+        assert!(chosen.iter().all(|pod| pod.restarts.0 == 3));
+        pods.reverse();
+        assert_eq!(pods_to_delete(&pods, &[], 25, now), chosen);
     }
 }

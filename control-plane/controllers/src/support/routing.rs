@@ -129,6 +129,19 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
     let dependents = context.informer::<K>();
     index_orphans(&dependents);
     let selectors = Selectors::new(context, selector);
+    // An owner that is replaced before its key is reconciled must not wait for the dependents of its predecessor.
+    let outdated = expectations.clone();
+    owners.on_change(move |change| {
+        let is_gone = match change {
+            Change::Applied { old, new } => old
+                .as_ref()
+                .is_some_and(|old| Meta::uid(old.as_ref()) != Meta::uid(new.as_ref())),
+            Change::Deleted(_) => true,
+        };
+        if is_gone {
+            outdated.forget(&ObjectKey::of(change.object().as_ref()));
+        }
+    });
     let queue = queue.clone();
     dependents.on_change(move |change| {
         let object = change.object().as_ref();
