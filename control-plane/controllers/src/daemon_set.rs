@@ -17,6 +17,7 @@ use api_client::{Change, EventType, Informer, ObjectKey, is_not_found};
 use async_trait::async_trait;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::jiff::Timestamp;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
@@ -26,8 +27,8 @@ use crate::support::history::{
 };
 use crate::support::{
     Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects,
-    index_orphans, is_namespace_terminating, join_in_turns, next_availability, owned_and_orphans,
-    owner_reference, pod_from_template, route_pods, slow_start,
+    is_namespace_terminating, join_in_turns, next_availability, owned_and_orphans, owner_reference,
+    pod_from_template, route_dependents, route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, target_node};
 use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
@@ -37,9 +38,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let expectations = Arc::new(Expectations::default());
     let revisions = context.informer::<ControllerRevision>();
-    index_orphans(&revisions);
     let batcher = Batcher::new(context, queue, LONG_BATCH);
     route_pods::<DaemonSet>(context, &batcher, expectations.clone(), selector);
+    route_dependents::<DaemonSet, ControllerRevision>(context, &batcher, Arc::default(), selector);
     enqueue_on_change(&sets, queue);
     let (all, keys) = (sets.clone(), batcher);
     nodes.on_change(move |change| {
@@ -115,14 +116,16 @@ impl Controller for DaemonSetController {
         let current = self.current_revision(&set, &history).await?;
         let hash = revision_hash(&current).to_owned();
         let acts = self.expectations.satisfied(key);
+        let started = self.context.now();
         let acted = match acts {
             true => self.update_pods(key, &set, &selector, &hash).await,
             false => Ok(()),
         };
         // The status is written even if pods could not be made, for example under a quota.
         let pods = self.pods(&set, &selector).await?;
+        self.wake_when_available(key, &set, &pods, started);
         let reported = self
-            .report(key, &set, &self.by_node(&set, &pods), &hash, acts)
+            .report(&set, &self.by_node(&set, &pods), &hash, acts)
             .await;
         acted.and(reported)?;
         self.clean_up_history(&set, &history, &current, &pods).await
@@ -339,9 +342,21 @@ impl DaemonSetController {
         truncate_history(&self.context.client, history, limit, used).await
     }
 
-    async fn report(
+    /// Every pod counts here. The status is about each node's oldest pod, but a rollout with a surge waits for the newest.
+    fn wake_when_available(
         &self,
         key: &ObjectKey,
+        set: &DaemonSet,
+        pods: &[Arc<Pod>],
+        planned: Timestamp,
+    ) {
+        if let Some(wait) = next_availability(pods, plan::min_ready_seconds(set), planned) {
+            self.queue.add_after(key.clone(), wait);
+        }
+    }
+
+    async fn report(
+        &self,
         set: &DaemonSet,
         by_node: &BTreeMap<String, NodePods>,
         hash: &str,
@@ -358,13 +373,6 @@ impl DaemonSetController {
                 ..set.clone()
             };
             self.context.client.update_status(&changed).await?;
-        }
-        let min_ready_seconds = plan::min_ready_seconds(set);
-        if Some(status.number_ready) != Some(status.number_available.unwrap_or(0)) {
-            let pods = by_node.values().flat_map(|n| &n.pods);
-            if let Some(wait) = next_availability(pods, min_ready_seconds, now) {
-                self.queue.add_after(key.clone(), wait);
-            }
         }
         Ok(())
     }

@@ -243,4 +243,45 @@ mod tests {
             "create b delete a failed ",
         );
     }
+
+    #[test]
+    fn unavailable_pods_and_nodes_that_are_left_do_not_stop_a_rollout() {
+        use Placement::{Keep, Run};
+        // maxSurge; the placement and the pods of the nodes a and b; the nodes that get a pod, and the pods that are deleted.
+        type Node = (Placement, &'static [&'static str]);
+        let table: [(i32, Node, Node, &str, &str); 9] = [
+            (
+                0,
+                (Run, &["a:1:unready"]),
+                (Run, &["b:1:unready"]),
+                "",
+                "a,b",
+            ),
+            (0, (Run, &["a:2:unready"]), (Run, &["b:1:unready"]), "", "b"),
+            (0, (Run, &["a:1:deleting"]), (Run, &["b:1:ready"]), "", ""),
+            (0, (Run, &["a:2:ready"]), (Run, &["b:2:ready"]), "", ""),
+            (
+                1,
+                (Run, &["a:1:unready"]),
+                (Run, &["b:1:unready"]),
+                "a,b",
+                "",
+            ),
+            (
+                1,
+                (Run, &["a:1:ready", "n:2:ready"]),
+                (Run, &["b:1:ready", "m:2:unready"]),
+                "",
+                "a",
+            ),
+            (1, (Keep, &["a:1:unready"]), (Run, &["b:2:ready"]), "", "a"),
+            (1, (Keep, &["a:1:ready"]), (Run, &["b:2:ready"]), "", "a"),
+            (1, (Keep, &["a:1:ready"]), (Run, &["b:2:unready"]), "", ""),
+        ];
+        for (surge, a, b, create, delete) in table {
+            let expected = format!("create {create} delete {delete} failed ");
+            let set = set(json!(surge), json!(1 - surge));
+            check(&set, &[("a", a.0, a.1), ("b", b.0, b.1)], &expected);
+        }
+    }
 }
