@@ -9,13 +9,18 @@ mod claims;
 mod identity;
 mod plan;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, is_not_found};
+use api_client::{
+    Change, DeleteOptions, EventType, Informer, ObjectKey, is_already_exists, is_conflict,
+    is_not_found,
+};
 use async_trait::async_trait;
-use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use parking_lot::Mutex;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
@@ -24,8 +29,8 @@ use crate::support::history::{
     truncate_history,
 };
 use crate::support::{
-    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of,
-    index_orphans, is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_matching, index_orphans,
+    is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
 };
 use identity::ordinal;
 use plan::{Action, Revisions};
@@ -64,6 +69,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         pods: context.informer(),
         claims,
         revisions,
+        superseded: Mutex::default(),
     })
 }
 
@@ -78,20 +84,27 @@ struct StatefulSetController {
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
     revisions: Informer<ControllerRevision>,
+    /// The resourceVersion of each set that this controller's last write of the status replaced.
+    superseded: Mutex<HashMap<ObjectKey, Option<String>>>,
 }
 
 #[async_trait]
 impl Controller for StatefulSetController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let superseded = self.superseded.lock().remove(key);
         let Some(set) = self.sets.get(key) else {
             return Ok(());
         };
+        if let Some(version) = superseded.filter(|v| *v == set.metadata.resource_version) {
+            // The status decides about the revision of new pods. The arrival of the current one brings the key back.
+            self.superseded.lock().insert(key.clone(), version);
+            return Ok(());
+        }
         let set = set.as_ref();
         let (client, selector) = (&self.context.client, selector(set)?);
-        let mut candidates = owned_and_orphans(&self.pods, set, &selector);
-        candidates
-            .retain(|pod| controller_of(pod.as_ref()).is_some() || ordinal(set, pod).is_some());
-        let pods = claim_objects(client, set, &selector, candidates, None).await?;
+        let candidates = owned_and_orphans(&self.pods, set, &selector);
+        let is_member = |pod: &Pod| selector.matches(pod.labels()) && ordinal(set, pod).is_some();
+        let pods = claim_matching(client, set, &is_member, candidates, None).await?;
         let history = revisions_of(client, &self.revisions, set, &selector).await?;
         let revisions = self.revisions(set, &history).await?;
         let now = self.context.now();
@@ -100,14 +113,21 @@ impl Controller for StatefulSetController {
         } else {
             plan::plan(set, &pods, &revisions, now)?
         };
-        let mut failure = None;
+        let (mut failure, mut deleted) = (None, HashSet::new());
         for action in actions {
-            if let Err(error) = self.carry_out(set, &revisions, action).await {
+            if let Err(error) = self.carry_out(set, &revisions, &action).await {
                 failure = Some(error);
                 break;
             }
+            if let Action::Delete(pod) = action {
+                deleted.insert(pod.uid().to_owned());
+            }
         }
-        self.report(key, set, &pods, &revisions).await?;
+        if let Some(wait) = next_availability(&pods, plan::min_ready_seconds(set), now) {
+            self.queue.add_after(key.clone(), wait);
+        }
+        let status = plan::status(set, &pods, &deleted, &revisions, now);
+        self.report(key, set, status).await?;
         self.clean_up_history(set, &history, &pods, &revisions)
             .await?;
         failure.map_or(Ok(()), Err)
@@ -161,27 +181,59 @@ impl StatefulSetController {
         Ok(Revisions { current, update })
     }
 
-    async fn carry_out(&self, set: &StatefulSet, revisions: &Revisions, action: Action) -> Outcome {
+    async fn carry_out(
+        &self,
+        set: &StatefulSet,
+        revisions: &Revisions,
+        action: &Action,
+    ) -> Outcome {
         match action {
             Action::Create { ordinal, updated } => {
-                let revision = if updated {
+                let revision = if *updated {
                     &revisions.update
                 } else {
                     &revisions.current
                 };
                 let template = template_of(revision).unwrap_or_default();
-                self.create(set, ordinal, &template, revision.name()).await
+                self.create(set, *ordinal, &template, revision.name()).await
             }
-            Action::Delete(pod) => self.delete(set, &pod).await,
-            Action::EnsureClaims(pod) => self.ensure_claims(set, &pod).await,
+            Action::Delete(pod) => self.delete(set, pod).await,
+            Action::EnsureClaims(pod) => self.ensure_claims(set, pod).await,
             Action::FixIdentity(pod) => {
-                let mut fixed = (*pod).clone();
-                identity::apply(set, &mut fixed, ordinal(set, &pod).unwrap_or(0));
-                self.context.client.update(&fixed).await?;
-                Ok(())
+                let mut fixed = (**pod).clone();
+                identity::label(&mut fixed, ordinal(set, pod).unwrap_or(0));
+                let updated = self.context.client.update(&fixed).await;
+                self.recorded("Update", set, pod, updated.map(drop).map_err(Error::Api))
             }
-            Action::FixClaims { pod, condemned } => self.fix_claims(set, &pod, condemned).await,
+            Action::FixClaims { pod, condemned } => {
+                match self.fix_claims(set, pod, *condemned).await {
+                    Ok(()) => Ok(()),
+                    failure => self.recorded("Update", set, pod, failure),
+                }
+            }
         }
+    }
+
+    /// Records in an event what came of creating, updating or deleting a pod.
+    fn recorded(&self, verb: &str, set: &StatefulSet, pod: &Pod, outcome: Outcome) -> Outcome {
+        let (event_type, result, end) = match &outcome {
+            Ok(()) => (EventType::Normal, "Successful", "successful".to_owned()),
+            // The cache lagged, and the next look tries again.
+            Err(Error::Api(status)) if is_conflict(status) => return outcome,
+            Err(error) => (
+                EventType::Warning,
+                "Failed",
+                format!("failed error: {error}"),
+            ),
+        };
+        let message = format!(
+            "{verb} Pod {} in StatefulSet {} {end}",
+            pod.name(),
+            set.name()
+        );
+        let recorder = &self.context.recorder;
+        recorder.record_for(set, event_type, &format!("{result}{verb}"), message);
+        outcome
     }
 
     async fn create(
@@ -204,38 +256,14 @@ impl StatefulSetController {
             self.queue.add_after(ObjectKey::of(set), STALE_CLAIM_RETRY);
             return Ok(());
         }
-        self.ensure_claims(set, &pod).await?;
-        let (name, owner) = (pod.name().to_owned(), set.name());
-        match self
-            .context
-            .client
-            .create(Some(set.namespace()), &pod)
-            .await
-        {
-            Ok(_) => {
-                let message = format!("Create Pod {name} in StatefulSet {owner} successful");
-                self.context.recorder.record_for(
-                    set,
-                    EventType::Normal,
-                    "SuccessfulCreate",
-                    message,
-                );
-                Ok(())
-            }
+        if let Err(error) = self.ensure_claims(set, &pod).await {
+            return self.recorded("Create", set, &pod, Err(error));
+        }
+        let client = &self.context.client;
+        match client.create(Some(set.namespace()), &pod).await {
             Err(status) if is_namespace_terminating(&status) => Ok(()),
-            Err(status) => {
-                if !api_client::is_already_exists(&status) {
-                    let message =
-                        format!("Create Pod {name} in StatefulSet {owner} failed error: {status}");
-                    self.context.recorder.record_for(
-                        set,
-                        EventType::Warning,
-                        "FailedCreate",
-                        message,
-                    );
-                }
-                Err(status.into())
-            }
+            Err(status) if is_already_exists(&status) => Err(status.into()),
+            created => self.recorded("Create", set, &pod, created.map(drop).map_err(Error::Api)),
         }
     }
 
@@ -244,32 +272,13 @@ impl StatefulSetController {
             uid: pod.metadata.uid.clone(),
             ..DeleteOptions::default()
         };
-        let (name, owner) = (pod.name(), set.name());
-        match self
-            .context
-            .client
-            .delete::<Pod>(Some(pod.namespace()), name, &options)
+        let client = &self.context.client;
+        match client
+            .delete::<Pod>(Some(pod.namespace()), pod.name(), &options)
             .await
         {
-            Ok(()) => {
-                let message = format!("Delete Pod {name} in StatefulSet {owner} successful");
-                self.context.recorder.record_for(
-                    set,
-                    EventType::Normal,
-                    "SuccessfulDelete",
-                    message,
-                );
-                Ok(())
-            }
             Err(status) if is_not_found(&status) => Ok(()),
-            Err(status) => {
-                let message =
-                    format!("Delete Pod {name} in StatefulSet {owner} failed error: {status}");
-                self.context
-                    .recorder
-                    .record_for(set, EventType::Warning, "FailedDelete", message);
-                Err(status.into())
-            }
+            deleted => self.recorded("Delete", set, pod, deleted.map_err(Error::Api)),
         }
     }
 
@@ -279,12 +288,6 @@ impl StatefulSetController {
             if let Some(existing) = self.claims.get(&key) {
                 if existing.is_deleting() {
                     let message = format!("pvc {} is being deleted", claim.name());
-                    self.context.recorder.record_for(
-                        set,
-                        EventType::Warning,
-                        "FailedCreate",
-                        message.clone(),
-                    );
                     return Err(Error::NotReady(message));
                 }
                 continue;
@@ -307,7 +310,7 @@ impl StatefulSetController {
                         message,
                     );
                 }
-                Err(status) if api_client::is_already_exists(&status) => {}
+                Err(status) if is_already_exists(&status) => {}
                 Err(status) => {
                     let message = format!(
                         "Create Claim {name} for Pod {pod_name} in StatefulSet {owner} failed error: {status}"
@@ -353,22 +356,19 @@ impl StatefulSetController {
         &self,
         key: &ObjectKey,
         set: &StatefulSet,
-        pods: &[Arc<Pod>],
-        revisions: &Revisions,
+        status: StatefulSetStatus,
     ) -> Outcome {
-        let now = self.context.now();
-        let status = plan::status(set, pods, revisions, now);
-        if set.status.as_ref() != Some(&status) {
-            let changed = StatefulSet {
-                status: Some(status.clone()),
-                ..set.clone()
-            };
-            self.context.client.update_status(&changed).await?;
+        if set.status.as_ref() == Some(&status) {
+            return Ok(());
         }
-        if status.ready_replicas != status.available_replicas
-            && let Some(wait) = next_availability(pods, plan::min_ready_seconds(set), now)
-        {
-            self.queue.add_after(key.clone(), wait);
+        let changed = StatefulSet {
+            status: Some(status),
+            ..set.clone()
+        };
+        let written = self.context.client.update_status(&changed).await?;
+        let before = changed.metadata.resource_version;
+        if written.metadata.resource_version != before {
+            self.superseded.lock().insert(key.clone(), before);
         }
         Ok(())
     }

@@ -30,16 +30,22 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i3
         .and_then(|s| s.service_name.clone())
         .filter(|name| !name.is_empty());
     pod.metadata.name = Some(name);
-    apply(set, &mut pod, ordinal);
+    // Service meshes and monitoring agents derive the name of the workload from it.
+    pod.metadata.generate_name = Some(format!("{}-", set.name()));
+    label(&mut pod, ordinal);
+    mount_claims(set, &mut pod, ordinal);
     pod
 }
 
-/// Puts back what makes the pod this ordinal's.
-pub(super) fn apply(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
+/// Sets the labels of the ordinal. The rest of an identity cannot be changed once the pod exists.
+pub(super) fn label(pod: &mut Pod, ordinal: i32) {
     let name = pod.name().to_owned();
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(POD_NAME.into(), name);
     labels.insert(POD_INDEX.into(), ordinal.to_string());
+}
+
+fn mount_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     let templates: Vec<String> = claims::templates(set)
         .iter()
         .map(|t| t.name().to_owned())
@@ -65,11 +71,36 @@ pub(super) fn apply(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     spec.volumes = Some(volumes).filter(|all| !all.is_empty());
 }
 
-/// Whether the labels are those of the ordinal; the rest of an identity cannot be changed once the pod exists.
-pub(super) fn matches(set: &StatefulSet, pod: &Pod) -> bool {
-    let Some(ordinal) = ordinal(set, pod) else {
-        return false;
-    };
-    let label = |key: &str| pod.labels().get(key).map(String::as_str);
-    label(POD_NAME) == Some(pod.name()) && label(POD_INDEX) == Some(ordinal.to_string().as_str())
+/// Upstream: `identityMatches`.
+pub(super) fn matches(pod: &Pod) -> bool {
+    pod.labels().get(POD_NAME).map(String::as_str) == Some(pod.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_labels_of_an_existing_pod_are_repaired() {
+        let set = json!({"metadata": {"name": "db"}, "spec": {"selector": {}, "template": {},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}, {"metadata": {"name": "logs"}}]}});
+        let set: StatefulSet = serde_json::from_value(set).expect("a stateful set");
+        let mut pod = new_pod(&set, &PodTemplateSpec::default(), 2);
+        assert_eq!(pod.metadata.generate_name.as_deref(), Some("db-"));
+        // Upstream mounts the claims in any order.
+        let volumes = &mut pod.spec.get_or_insert_default().volumes;
+        volumes.get_or_insert_default().reverse();
+        let whole = pod.clone();
+        pod.metadata
+            .labels
+            .get_or_insert_default()
+            .remove(POD_INDEX);
+        assert!(matches(&pod));
+        pod.metadata.labels = None;
+        assert!(!matches(&pod));
+        label(&mut pod, 2);
+        assert_eq!(pod, whole);
+    }
 }

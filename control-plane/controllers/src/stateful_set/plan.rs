@@ -3,6 +3,7 @@
 //! Ordered sets take one step at a time: a pod is made only when all before it are ready, and removed only when all are.
 //! Parallel sets make and remove all at once; updates go one by one (or by maxUnavailable) from the highest ordinal.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{
@@ -191,7 +192,7 @@ impl Planner<'_> {
             if is_awaited {
                 return true;
             }
-            if !identity::matches(self.set, pod) {
+            if !identity::matches(pod) {
                 self.actions.push(Action::FixIdentity(pod.clone()));
             }
         }
@@ -265,9 +266,12 @@ impl Planner<'_> {
     }
 }
 
+/// `deleted` has the uids of the pods that were deleted just now. They count as terminating: they may be gone before the next look,
+/// and without `rollingUpdate` the number of current replicas decides which revision replaces them.
 pub(super) fn status(
     set: &StatefulSet,
     pods: &[Arc<Pod>],
+    deleted: &HashSet<String>,
     revisions: &Revisions,
     now: Timestamp,
 ) -> StatefulSetStatus {
@@ -275,12 +279,13 @@ pub(super) fn status(
     let mut counts = [0; 5];
     for pod in pods.iter().filter(|pod| !phase(pod).is_empty()) {
         let ready = phase(pod) == "Running" && is_ready(pod);
+        let stays = !pod.is_deleting() && !deleted.contains(pod.uid());
         let holds = [
             true,
             ready,
             ready && is_available(pod, min_ready_seconds(set), now),
-            !pod.is_deleting() && revision(pod) == current,
-            !pod.is_deleting() && revision(pod) == update,
+            stays && revision(pod) == current,
+            stays && revision(pod) == update,
         ];
         for (count, holds) in counts.iter_mut().zip(holds) {
             *count += i32::from(holds);
@@ -458,7 +463,13 @@ mod tests {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-            let s = status(&set, &pods, &revisions(), Timestamp::UNIX_EPOCH);
+            let s = status(
+                &set,
+                &pods,
+                &HashSet::new(),
+                &revisions(),
+                Timestamp::UNIX_EPOCH,
+            );
             format!(
                 "{} ready={:?} current={:?} updated={:?} {}",
                 s.replicas,
@@ -484,5 +495,16 @@ mod tests {
         let set = set(i32::MAX, "Parallel", json!({"partition": i32::MAX}));
         let actions = plan(&set, &[], &revisions(), Timestamp::UNIX_EPOCH).expect("a plan");
         assert_eq!(actions.len(), BURST_REPLICAS);
+    }
+
+    #[test]
+    fn a_pod_that_is_gone_at_once_is_replaced_by_an_updated_one() {
+        let mut set = set(2, "OrderedReady", json!(null));
+        let pods = [pod("0:old:ready"), pod("1:old:ready")];
+        let deleted = HashSet::from(["db-1".to_owned()]);
+        let now = Timestamp::UNIX_EPOCH;
+        set.status = Some(status(&set, &pods, &deleted, &revisions(), now));
+        check(&set, &["0:old:ready"], "+1new");
+        check(&set, &[], "+0old");
     }
 }
