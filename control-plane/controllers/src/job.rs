@@ -40,6 +40,8 @@ pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 const OWN_NAME: &str = "kubernetes.io/job-controller";
 /// Index: namespace and job name of every pod that carries the finalizer.
 const TRACKED: &str = "tracked by job";
+/// After a failure, for example under a quota, a job is looked at again within this time. Upstream: `MaxJobApiBackOff`.
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let jobs = context.informer::<Job>();
@@ -87,6 +89,21 @@ fn job_name(pod: &Pod) -> &str {
     controller_of(pod)
         .filter(|owner| owner.kind == "Job")
         .map_or("", |owner| owner.name.as_str())
+}
+
+fn is_managed_here(job: &Job) -> bool {
+    let managed_by = job.spec.as_ref().and_then(|s| s.managed_by.as_deref());
+    managed_by.is_none_or(|name| name == OWN_NAME)
+}
+
+/// Whether the pod's finalizer is this controller's, and nobody will account for the pod. `job` has the name of its owner.
+fn is_abandoned(pod: &Pod, job: Option<&Job>) -> bool {
+    let Some(owner) = controller_of(pod) else {
+        return true;
+    };
+    let job = job.filter(|job| job.uid() == owner.uid);
+    (owner.api_version.as_str(), owner.kind.as_str()) == ("batch/v1", "Job")
+        && job.is_none_or(|job| is_managed_here(job) && is_finished(job))
 }
 
 fn selector(job: &Job) -> Outcome<Selector> {
@@ -155,6 +172,13 @@ fn resource_version(job: &Job) -> u64 {
 #[async_trait]
 impl Controller for JobController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
+        let outcome = self.sync(key).await;
+        outcome.inspect_err(|_| self.come_back(key, LONGEST_RETRY))
+    }
+}
+
+impl JobController {
+    async fn sync(&self, key: &ObjectKey) -> Outcome {
         let job = self.jobs.get(key);
         self.release_orphans(key, job.as_deref()).await?;
         let Some(job) = job else {
@@ -162,12 +186,7 @@ impl Controller for JobController {
             self.memory.lock().remove(key);
             return Ok(());
         };
-        let managed_by = job
-            .spec
-            .as_ref()
-            .and_then(|s| s.managed_by.as_deref())
-            .unwrap_or(OWN_NAME);
-        if managed_by != OWN_NAME {
+        if !is_managed_here(&job) {
             return Ok(());
         }
         if is_finished(&job) {
@@ -209,20 +228,14 @@ impl JobController {
 
     /// Lets go of pods that no unfinished job will ever account for.
     async fn release_orphans(&self, key: &ObjectKey, job: Option<&Job>) -> Outcome {
-        for pod in self
-            .pods
-            .by_index(TRACKED, &format!("{}/{}", key.namespace, key.name))
-        {
-            let owner = controller_of(pod.as_ref());
-            if owner.is_some_and(|o| o.kind != "Job") {
-                continue;
-            }
-            let accountable = job.filter(|job| owner.is_some_and(|o| o.uid == job.uid()));
-            if accountable.is_none_or(is_finished) {
-                self.remove_finalizer(&pod).await?;
+        let index = format!("{}/{}", key.namespace, key.name);
+        let mut outcome = Ok(());
+        for pod in self.pods.by_index(TRACKED, &index) {
+            if is_abandoned(&pod, job) {
+                outcome = outcome.and(self.remove_finalizer(&pod).await);
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Takes the finalizer off; a pod that is gone needs nothing.
@@ -236,9 +249,7 @@ impl JobController {
             .patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch)
             .await
         {
-            Err(status) if !is_not_found(&status) && !api_client::is_invalid(&status) => {
-                Err(status.into())
-            }
+            Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
     }
@@ -280,10 +291,7 @@ impl JobController {
             failures,
         };
         sync.numbers = decision::count_pods(&sync);
-        sync.failures = sync
-            .failures
-            .clone()
-            .with(&pods::newly_finished(&sync), self.context.now());
+        sync.failures = sync.failures.clone().with(&pods::newly_finished(&sync));
         Ok(sync)
     }
 
@@ -313,6 +321,9 @@ impl JobController {
             self.queue.add_after(key.clone(), until(now, at));
         }
         if !satisfied || sync.job.is_deleting() {
+            if satisfied && decision::is_complete(sync) {
+                sync.verdict = Some(decision::success(now));
+            }
             return Ok(ConditionsAndFailure {
                 changed: false,
                 failure: None,
@@ -340,3 +351,6 @@ impl JobController {
         self.queue.add_after(key.clone(), after);
     }
 }
+
+#[cfg(test)]
+mod tests;

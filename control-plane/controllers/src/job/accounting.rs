@@ -33,7 +33,7 @@ impl JobController {
             .map(|p| p.uid().to_owned())
             .collect();
         clean_uncounted(&mut sync.job, &tracked);
-        let (finished, all) = self.list_uncounted(&mut sync);
+        let (finished, all) = list_uncounted(&mut sync);
         write_counts(&mut sync);
         if let Some(verdict) = sync.verdict.take() {
             sync.verdict = Some(interim(&mut sync.job, verdict, now));
@@ -52,73 +52,6 @@ impl JobController {
             self.flush(key, &mut sync.job).await?;
         }
         failure.map_or(Ok(()), Err)
-    }
-
-    /// Names the pods that have ended in the status. Returns them, and whether these are all.
-    fn list_uncounted(&self, sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
-        let mut released = Vec::new();
-        let completions = completions(&sync.job).unwrap_or(0);
-        let indexed = is_indexed(&sync.job);
-        let ending = sync
-            .verdict
-            .as_ref()
-            .is_some_and(|c| c.type_ != SUCCESS_CRITERIA_MET);
-        let policy = sync
-            .job
-            .spec
-            .as_ref()
-            .and_then(|s| s.pod_failure_policy.clone());
-        let mut uncounted = sync
-            .job
-            .status
-            .as_ref()
-            .and_then(|s| s.uncounted_terminated_pods.clone())
-            .unwrap_or_default();
-        let (succeeded, failed) = (
-            uncounted.succeeded.get_or_insert_default(),
-            uncounted.failed.get_or_insert_default(),
-        );
-        let mut new_indexes = BTreeSet::new();
-        let mut all = true;
-        for pod in sync.pods.iter().filter(|p| sync.is_tracked(p)) {
-            let has_failed = is_failed(pod, &sync.job);
-            if !may_go(sync, pod, has_failed) {
-                continue;
-            }
-            if succeeded.len() + failed.len() + new_indexes.len() >= MAX_UNCOUNTED {
-                all = false;
-                break;
-            }
-            released.push(pod.clone());
-            let uid = pod.uid().to_owned();
-            let index = completion_index(pod).filter(|index| *index < completions);
-            if phase(pod) == "Succeeded" && !failed.contains(&uid) {
-                if indexed {
-                    new_indexes.extend(index);
-                } else if !succeeded.contains(&uid) {
-                    succeeded.push(uid);
-                }
-            } else if (has_failed || ending)
-                && !failed.contains(&uid)
-                && (!indexed || index.is_some())
-                && policy::match_policy(policy.as_ref(), pod).counts
-            {
-                failed.push(uid);
-            }
-        }
-        if indexed {
-            sync.numbers.succeeded_indexes = sync
-                .numbers
-                .former_indexes
-                .union(&new_indexes)
-                .copied()
-                .collect();
-        }
-        sync.job
-            .status
-            .get_or_insert_default()
-            .uncounted_terminated_pods = Some(uncounted);
-        (released, all)
     }
 
     /// Takes the finalizers off; `tracked` keeps those where that did not work.
@@ -212,6 +145,50 @@ impl JobController {
         self.recall(key, job, |memory| memory.written = written);
         Ok(())
     }
+}
+
+/// Names the pods that have ended in the status. Returns those whose finalizer may then be removed, and whether these are all.
+pub(super) fn list_uncounted(sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
+    let completions = completions(&sync.job).unwrap_or(0);
+    let indexed = is_indexed(&sync.job);
+    let verdict = sync.verdict.as_ref();
+    let ending = verdict.is_some_and(|c| c.type_ != SUCCESS_CRITERIA_MET);
+    let spec = sync.job.spec.as_ref();
+    let policy = spec.and_then(|s| s.pod_failure_policy.as_ref());
+    let status = sync.job.status.as_ref();
+    let mut uncounted = status
+        .and_then(|s| s.uncounted_terminated_pods.clone())
+        .unwrap_or_default();
+    let succeeded = uncounted.succeeded.get_or_insert_default();
+    let failed = uncounted.failed.get_or_insert_default();
+    let (mut released, mut all) = (Vec::new(), true);
+    for pod in sync.pods.iter().filter(|p| sync.is_tracked(p)) {
+        let has_failed = is_failed(pod, &sync.job);
+        if !may_go(sync, pod, has_failed) {
+            continue;
+        }
+        let uid = pod.uid().to_owned();
+        // An interrupted attempt may have left the lists full. Only the release of their pods makes room.
+        let is_listed = succeeded.contains(&uid) || failed.contains(&uid);
+        if !is_listed && released.len().max(succeeded.len() + failed.len()) >= MAX_UNCOUNTED {
+            all = false;
+            continue;
+        }
+        released.push(pod.clone());
+        let in_range = !indexed || completion_index(pod).is_some_and(|index| index < completions);
+        if is_listed || !in_range {
+            continue;
+        }
+        if phase(pod) == "Succeeded" {
+            // An indexed job counts its successes in `completedIndexes`.
+            succeeded.extend((!indexed).then_some(uid));
+        } else if (has_failed || ending) && policy::match_policy(policy, pod).counts {
+            failed.push(uid);
+        }
+    }
+    let status = sync.job.status.get_or_insert_default();
+    status.uncounted_terminated_pods = Some(uncounted);
+    (released, all)
 }
 
 /// Whether the pod's finalizer may be removed.

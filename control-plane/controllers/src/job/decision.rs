@@ -24,8 +24,7 @@ const SUSPENDED: &str = "Suspended";
 pub(super) struct PodCounts {
     pub(super) succeeded: i32,
     pub(super) failed: i32,
-    /// Indexes that the status names as done, and with those not accounted for yet.
-    pub(super) former_indexes: BTreeSet<i32>,
+    /// Indexes that the status names as done, with those that are not accounted for yet.
     pub(super) succeeded_indexes: BTreeSet<i32>,
     /// Only with a backoff limit per index.
     pub(super) failed_indexes: Option<BTreeSet<i32>>,
@@ -138,7 +137,7 @@ pub(super) fn count_pods(sync: &Sync) -> PodCounts {
     };
     if is_indexed(&sync.job) {
         let completions = completions(&sync.job).unwrap_or(0);
-        numbers.former_indexes = indexes::parse(
+        numbers.succeeded_indexes = indexes::parse(
             status.completed_indexes.as_deref().unwrap_or_default(),
             completions,
         );
@@ -149,7 +148,7 @@ pub(super) fn count_pods(sync: &Sync) -> PodCounts {
         let done = done
             .filter_map(|p| completion_index(p))
             .filter(|index| *index < completions);
-        numbers.succeeded_indexes = numbers.former_indexes.iter().copied().chain(done).collect();
+        numbers.succeeded_indexes.extend(done);
         numbers.succeeded = count(numbers.succeeded_indexes.len());
         numbers.failed_indexes =
             indexes::failed(sync, status.failed_indexes.as_deref().unwrap_or_default());

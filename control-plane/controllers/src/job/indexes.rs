@@ -57,6 +57,12 @@ fn annotated(pod: &Pod, key: &str) -> i32 {
     pod.annotation(key)
         .and_then(|text| text.parse().ok())
         .unwrap_or(0)
+        .max(0)
+}
+
+/// How often the index had failed before this pod, counted or ignored.
+pub(super) fn earlier_failures(pod: &Pod) -> i32 {
+    annotated(pod, FAILURE_COUNT).saturating_add(annotated(pod, IGNORED_FAILURE_COUNT))
 }
 
 /// How often the index had failed, counted and ignored, when a successor of this failed pod starts.

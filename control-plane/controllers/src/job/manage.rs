@@ -49,7 +49,7 @@ impl JobController {
                 .max(0),
         };
         let surplus = usize::try_from(active - wanted).unwrap_or(0);
-        let mut removed = to_remove(sync, surplus, now);
+        let mut removed = to_remove(sync, surplus);
         removed.truncate(BURST_REPLICAS);
         if !removed.is_empty() {
             return self.remove(key, sync, &removed).await;
@@ -107,8 +107,12 @@ impl JobController {
                         .delete(&sync.job, pod.name(), pod.uid())
                         .await
                     {
-                        Err(status) if !is_not_found(&status) => Err(Error::Api(status)),
-                        _ => Ok(()),
+                        // The informer may have shown this deletion before it was expected.
+                        Err(status) if is_not_found(&status) => {
+                            self.expectations.deletion_observed(key, pod.uid());
+                            Ok(())
+                        }
+                        deleted => deleted.map_err(Error::Api),
                     }
                 })
                 .collect(),
@@ -200,11 +204,15 @@ fn last_failed(sync: &Sync, index: i32) -> Option<&Arc<Pod>> {
         .filter(|p| is_failed(p, &sync.job) && completion_index(p) == Some(index));
     failed
         .filter(|p| sync.is_tracked(p))
-        .max_by_key(|p| finished_at(p))
+        .max_by_key(|p| (indexes::earlier_failures(p), finished_at(p)))
 }
 
 /// Indexes whose pause after a failure is over, and how long until the next one's is.
-fn startable(sync: &Sync, pending: Vec<i32>, now: Timestamp) -> (Vec<i32>, Option<Duration>) {
+pub(super) fn startable(
+    sync: &Sync,
+    pending: Vec<i32>,
+    now: Timestamp,
+) -> (Vec<i32>, Option<Duration>) {
     let pause = |index: i32| {
         let Some(failed) = last_failed(sync, index) else {
             return Duration::ZERO;
@@ -212,7 +220,7 @@ fn startable(sync: &Sync, pending: Vec<i32>, now: Timestamp) -> (Vec<i32>, Optio
         let (counted, ignored) = indexes::failure_counts_after(sync, Some(failed));
         pause_left(
             u32::try_from(counted.saturating_add(ignored)).unwrap_or(0),
-            finished_at(failed).unwrap_or(now),
+            finished_at(failed),
             now,
         )
     };
@@ -227,7 +235,8 @@ pub(super) fn awaits_successor(sync: &Sync, pod: &Pod) -> bool {
     let Some(failed) = &sync.numbers.failed_indexes else {
         return false;
     };
-    let Some(index) = completion_index(pod) else {
+    let completions = completions(&sync.job).unwrap_or(0);
+    let Some(index) = completion_index(pod).filter(|index| *index < completions) else {
         return false;
     };
     let settled = sync.numbers.succeeded_indexes.contains(&index)

@@ -1,19 +1,21 @@
 //! Which pods of a job have ended, how long to wait after failures, and which to remove first. Pure.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corev1_helpers::is_sidecar;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::Sync;
 use super::decision::{completions, is_indexed};
 use super::indexes::completion_index;
 use super::policy::only_replace_failed;
 use crate::context::{after, until};
-use crate::support::{Meta, PodSummary, phase, pods_to_delete};
+use crate::support::{Meta, PodSummary, condition, phase};
 
 /// Pause after the first failure; it doubles with each further one.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
@@ -70,17 +72,13 @@ pub(super) struct FailureRecord {
 
 impl FailureRecord {
     /// The record with these pods taken into account.
-    pub(super) fn with(mut self, finished: &Finished, now: Timestamp) -> Self {
-        let last_success = finished
-            .succeeded
-            .iter()
-            .map(|p| finished_at(p).unwrap_or(now))
-            .max();
+    pub(super) fn with(mut self, finished: &Finished) -> Self {
+        let last_success = finished.succeeded.iter().map(|p| finished_at(p)).max();
         if last_success.is_some() {
             self = Self::default();
         }
         for pod in &finished.failed {
-            let at = finished_at(pod).unwrap_or(now);
+            let at = finished_at(pod);
             if last_success.is_none_or(|success| at > success) {
                 self.failures += 1;
                 self.last = self.last.max(Some(at));
@@ -111,36 +109,52 @@ pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Dura
         now,
         after(
             last,
-            k8s_openapi::jiff::SignedDuration::from_secs(
-                i64::try_from(pause.as_secs()).unwrap_or(0),
-            ),
+            SignedDuration::from_secs(i64::try_from(pause.as_secs()).unwrap_or(0)),
         ),
     )
 }
 
-/// When the last container ended, or else what is known of the pod's end.
-pub(super) fn finished_at(pod: &Pod) -> Option<Timestamp> {
-    let statuses = pod
-        .status
-        .iter()
-        .filter_map(|s| s.container_statuses.as_ref())
-        .flatten();
-    let ended =
-        statuses.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
-    let ready = crate::support::condition(pod, "Ready").filter(|c| c.status == "False");
-    ended
-        .map(|t| t.0)
-        .max()
-        .or_else(|| {
-            ready
-                .and_then(|c| c.last_transition_time.as_ref())
-                .map(|t| t.0)
-        })
-        .or_else(|| pod.metadata.deletion_timestamp.as_ref().map(|t| t.0))
+/// When the pod ended, as far as that is known. The result does not move on while the pod stays the same.
+///
+/// Upstream: `getFinishedTime`.
+pub(super) fn finished_at(pod: &Pod) -> Timestamp {
+    let unready = condition(pod, "Ready").filter(|c| c.status == "False");
+    let unready = unready.and_then(|c| Some(c.last_transition_time.as_ref()?.0));
+    // A deletion's timestamp is the end of its grace period.
+    let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
+    let deleted = pod.metadata.deletion_timestamp.as_ref();
+    let deleted = deleted.and_then(|time| time.0.checked_sub(grace).ok());
+    let known = containers_finished_at(pod).or(unready).or(deleted);
+    known.unwrap_or_else(|| pod.created())
+}
+
+/// When the last container or sidecar ended; none unless all have.
+fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
+    let status = pod.status.as_ref()?;
+    let is_of_sidecar = |status: &&ContainerStatus| {
+        let mut init = pod.spec.iter().flat_map(|s| &s.init_containers).flatten();
+        init.any(|c| c.name == status.name && is_sidecar(c))
+    };
+    let init = status.init_container_statuses.iter().flatten();
+    let containers = status.container_statuses.iter().flatten();
+    let mut all = containers.chain(init.filter(is_of_sidecar));
+    let end = |c: &ContainerStatus| {
+        Some(
+            c.state
+                .as_ref()?
+                .terminated
+                .as_ref()?
+                .finished_at
+                .as_ref()?
+                .0,
+        )
+    };
+    let first = end(all.next()?)?;
+    all.try_fold(first, |last, c| Some(last.max(end(c)?)))
 }
 
 /// Active pods to remove: those beyond the indexes, all but one of each index, then others until `at_least` are chosen.
-pub(super) fn to_remove(sync: &Sync, at_least: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+pub(super) fn to_remove(sync: &Sync, at_least: usize) -> Vec<Arc<Pod>> {
     let (mut chosen, mut left) = (Vec::new(), Vec::new());
     if is_indexed(&sync.job) {
         let completions = completions(&sync.job).unwrap_or(0);
@@ -152,7 +166,7 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize, now: Timestamp) -> Vec<Arc
             }
         }
         for pods in by_index.into_values() {
-            let surplus = least_useful(&pods, pods.len() - 1, now);
+            let surplus = least_useful(&pods, pods.len() - 1);
             left.extend(
                 pods.into_iter()
                     .filter(|p| surplus.iter().all(|s| s.uid() != p.uid())),
@@ -163,22 +177,32 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize, now: Timestamp) -> Vec<Arc
         left.clone_from(&sync.active);
     }
     if let Some(missing) = at_least.checked_sub(chosen.len()) {
-        chosen.extend(least_useful(&left, missing.min(left.len()), now));
+        chosen.extend(least_useful(&left, missing));
     }
     chosen
 }
 
-fn least_useful(pods: &[Arc<Pod>], count: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+/// The pods that have done the least work. Unlike a ReplicaSet, a Job compares exact times, and ignores deletion costs.
+///
+/// Upstream: `ActivePods`.
+fn least_useful(pods: &[Arc<Pod>], count: usize) -> Vec<Arc<Pod>> {
     if count == 0 {
         return Vec::new();
     }
-    let summaries: Vec<_> = pods.iter().map(|pod| PodSummary::of(pod)).collect();
-    let by_name: BTreeMap<_, _> = pods.iter().map(|pod| (pod.name(), pod)).collect();
-    let chosen = pods_to_delete(&summaries, &[], count, now);
+    let mut chosen = pods.to_vec();
+    chosen.sort_by_cached_key(|pod| {
+        let pod = PodSummary::of(pod);
+        (
+            !pod.node.is_empty(),
+            pod.phase_rank,
+            pod.readiness.is_ready,
+            pod.readiness.ready_since().map(Reverse),
+            Reverse(pod.restarts),
+            Reverse(pod.created),
+        )
+    });
+    chosen.truncate(count);
     chosen
-        .iter()
-        .map(|pod| by_name[pod.name()].clone())
-        .collect()
 }
 
 #[cfg(test)]
@@ -202,17 +226,14 @@ mod tests {
             failed: all.iter().map(|second| pod("Failed", *second)).collect(),
             succeeded: vec![],
         };
-        let record = FailureRecord::default().with(&failed(&[100]), at(100));
+        let record = FailureRecord::default().with(&failed(&[100]));
         assert_eq!(record.remaining(at(104)), Duration::from_secs(6));
-        let record = record.with(&failed(&[110, 120]), at(120));
+        let record = record.with(&failed(&[110, 120]));
         assert_eq!(record.remaining(at(120)), Duration::from_secs(40));
         let success = Finished {
             succeeded: vec![pod("Succeeded", 130)],
             failed: vec![pod("Failed", 125)],
         };
-        assert_eq!(
-            record.with(&success, at(130)).remaining(at(130)),
-            Duration::ZERO
-        );
+        assert_eq!(record.with(&success).remaining(at(130)), Duration::ZERO);
     }
 }
