@@ -79,9 +79,8 @@ fn first_run_of_new_schedule(
         return None;
     }
     let zone = TimeZone::get(new.spec.time_zone.as_deref().unwrap_or(default_zone));
-    Schedule::parse(&new.spec.schedule, zone.ok()?)
-        .ok()?
-        .after(now)
+    let schedule = Schedule::parse(&new.spec.schedule, zone.ok()?).ok()?;
+    due::next_time(new, &schedule, now)
 }
 
 struct CronJobController {
@@ -99,7 +98,9 @@ impl Controller for CronJobController {
         };
         let mut cron_job = (*cached).clone();
         let mut jobs = self.jobs.by_owner(cron_job.uid());
-        jobs.retain(|job| is_controlled_by(job.as_ref(), &cron_job));
+        jobs.retain(|job| {
+            job.namespace() == key.namespace && is_controlled_by(job.as_ref(), &cron_job)
+        });
         if jobs.iter().any(|job| is_forgotten(&cron_job, job)) {
             // A job may be seen here before the list that names it.
             let live = self

@@ -39,8 +39,12 @@ pub(super) struct Decision {
 }
 
 pub(super) fn decide(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) -> Decision {
-    let next = schedule.after(now);
-    let (latest, missed) = latest_missed(cron_job, schedule, now);
+    let next = next_time(cron_job, schedule, now);
+    let deadline = cron_job.spec.starting_deadline_seconds;
+    let oldest =
+        deadline.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok());
+    let earliest = last_served(cron_job).max(oldest.unwrap_or(Timestamp::MIN));
+    let (latest, missed) = latest_missed(earliest, schedule, now);
     let due = latest.map_or(Due::Nothing, |at| check_start(cron_job, at, now));
     Decision {
         due,
@@ -72,23 +76,31 @@ fn check_start(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
     }
 }
 
-/// The latest scheduled time that has come since the last one was served, and how many have.
-fn latest_missed(
+/// The first scheduled time after `now`. A schedule with `@every` counts from its previous time, and not from this moment.
+///
+/// Upstream: `nextScheduleTimeDuration`.
+pub(super) fn next_time(
     cron_job: &CronJob,
     schedule: &Schedule,
     now: Timestamp,
+) -> Option<Timestamp> {
+    let served = last_served(cron_job);
+    let (latest, _) = latest_missed(served, schedule, now);
+    schedule.after(latest.unwrap_or(served))
+}
+
+fn last_served(cron_job: &CronJob) -> Timestamp {
+    let status = cron_job.status.as_ref();
+    let last = status.and_then(|s| s.last_schedule_time.as_ref());
+    last.map_or_else(|| cron_job.created(), |time| time.0)
+}
+
+/// The latest scheduled time that has come since `earliest`, and how many have.
+fn latest_missed(
+    earliest: Timestamp,
+    schedule: &Schedule,
+    now: Timestamp,
 ) -> (Option<Timestamp>, i64) {
-    let last = cron_job
-        .status
-        .as_ref()
-        .and_then(|s| s.last_schedule_time.as_ref())
-        .map(|t| t.0);
-    let mut earliest = last.unwrap_or_else(|| cron_job.created());
-    if let Some(seconds) = cron_job.spec.starting_deadline_seconds
-        && let Ok(oldest) = now.checked_sub(SignedDuration::from_secs(seconds))
-    {
-        earliest = earliest.max(oldest);
-    }
     let Some(first) = schedule.after(earliest).filter(|at| *at <= now) else {
         return (None, 0);
     };
@@ -351,6 +363,62 @@ mod tests {
             let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);
             let decision = decide(&cron_job, &schedule, at("2026-01-09T00:00:00Z"));
             assert_eq!(decision.too_many_missed, expected, "{deadline:?}");
+        }
+    }
+
+    #[test]
+    fn the_due_and_the_next_time_follow_from_the_last_run() {
+        // The schedule; then the last run, now, what is due and what comes next, as day and time. The 1st is a Thursday.
+        let table = [
+            ("0 * * * *", "01T10:00", "01T10:01", None, "01T11:00"),
+            (
+                "0 * * * *",
+                "01T10:00",
+                "01T15:01",
+                Some("01T15:00"),
+                "01T16:00",
+            ),
+            (
+                "30 6-16/4 * * 1-5",
+                "01T10:30",
+                "02T10:31",
+                Some("02T10:30"),
+                "02T14:30",
+            ),
+            (
+                "30 6-16/4 * * 1-5",
+                "02T14:30",
+                "03T10:31",
+                None,
+                "05T06:30",
+            ),
+            (
+                "30 6-16/4 * * 1-5",
+                "01T10:30",
+                "05T10:31",
+                Some("05T10:30"),
+                "05T14:30",
+            ),
+            ("@every 24h", "01T10:00", "02T09:00", None, "02T10:00"),
+            (
+                "@every 1h",
+                "01T10:01",
+                "08T10:00",
+                Some("08T09:01"),
+                "08T10:01",
+            ),
+        ];
+        let time = |text: &str| format!("2026-01-{text}:00Z");
+        for (text, last, now, due, next) in table {
+            let schedule = Schedule::parse(text, TimeZone::UTC).expect("a schedule");
+            let cron_job = cron_job(json!({}), Some(&time(last)), false);
+            let decision = decide(&cron_job, &schedule, at(&time(now)));
+            let due = due.map_or(Due::Nothing, |due| Due::Start {
+                at: at(&time(due)),
+                replace: false,
+            });
+            let expected = (due, Some(at(&time(next))));
+            assert_eq!((decision.due, decision.next), expected, "{text} at {now}");
         }
     }
 }
