@@ -11,7 +11,8 @@ mod stale;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_client::{Change, EventType, Informer, Kind, ObjectKey, Verb, is_not_found};
+use api_client::{Change, EventType, Informer, Kind, ObjectKey, Verb, is_conflict, is_not_found};
+use api_machinery::{Status, decode_response, go_quote};
 use async_trait::async_trait;
 use bytes::Bytes;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
@@ -22,7 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::{Error, Outcome};
-use crate::resources::discover;
+use crate::resources::{ApiResource, discover_group, kinds};
 use crate::support::{
     Batcher, LONG_BATCH, Meta, Selector, Selectors, controller_of, is_ready, resolve,
 };
@@ -35,13 +36,31 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     enqueue_on_change(&budgets, queue);
     let (keys, batcher) = (queue.clone(), Batcher::new(context, queue, LONG_BATCH));
     let enqueue = to_budgets(selectors.clone(), move |key| keys.add(key));
-    let batch = to_budgets(selectors, move |key| batcher.add(key));
+    let batch = to_budgets(selectors.clone(), move |key| batcher.add(key));
     on_scale::<ReplicaSet>(context, enqueue.clone());
     on_scale::<Deployment>(context, enqueue.clone());
     on_scale::<StatefulSet>(context, enqueue.clone());
     on_scale::<ReplicationController>(context, enqueue.clone());
+    let recorder = context.recorder.clone();
     context.informer::<Pod>().on_change(move |change| {
         let pod = change.object();
+        let covering = budgets_of(&selectors, pod.namespace(), pod.labels());
+        if covering.len() > 1 && !pod.is_deleting() {
+            // The eviction API rejects such a pod, so a drain would not end.
+            let mut names: Vec<_> = covering.iter().map(|budget| budget.name()).collect();
+            names.sort_unstable();
+            let (namespace, name) = (go_quote(pod.namespace()), go_quote(pod.name()));
+            let message = format!(
+                "Pod {namespace}/{name} matches multiple PodDisruptionBudgets: {}",
+                names.join(", ")
+            );
+            recorder.record(
+                pod,
+                EventType::Warning,
+                "MultiplePodDisruptionBudgets",
+                message,
+            );
+        }
         // The loss of a healthy pod must stop evictions at once.
         let was_ready = match change {
             Change::Applied { old, .. } => old.as_deref().is_some_and(is_ready),
@@ -71,12 +90,20 @@ fn to_budgets(
     add: impl Fn(ObjectKey) + Send + Sync + 'static,
 ) -> Enqueue {
     Arc::new(move |namespace, labels| {
-        for budget in selectors.candidates(namespace, labels) {
-            if selector(&budget).is_ok_and(|selector| selector.matches(labels)) {
-                add(ObjectKey::of(budget.as_ref()));
-            }
+        for budget in budgets_of(&selectors, namespace, labels) {
+            add(ObjectKey::of(budget.as_ref()));
         }
     })
+}
+
+fn budgets_of(
+    selectors: &Selectors<PodDisruptionBudget>,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+) -> Vec<Arc<PodDisruptionBudget>> {
+    let mut budgets = selectors.candidates(namespace, labels);
+    budgets.retain(|budget| selector(budget).is_ok_and(|selector| selector.matches(labels)));
+    budgets
 }
 
 /// A changed generation may be a changed number of replicas: the budgets of the owner's pods are looked at again.
@@ -118,13 +145,17 @@ impl Controller for DisruptionController {
         let Some(budget) = self.budgets.get(key) else {
             return Ok(());
         };
-        match self.update(key, &budget).await {
-            // A budget that cannot be worked out allows nothing, and says why.
-            Err(error @ (Error::Invalid(_) | Error::NotReady(_))) => {
-                let status = budget::failed(&budget, &error.to_string(), self.context.now());
-                self.write(&budget, status).await
-            }
-            result => result,
+        let error = match self.update(key, &budget).await {
+            Ok(()) => return Ok(()),
+            Err(Error::Api(status)) if is_conflict(&status) => return Err(status.into()),
+            Err(error) => error,
+        };
+        // A budget that cannot be worked out allows nothing, and says why.
+        let status = budget::failed(&budget, &error.to_string(), self.context.now());
+        self.write(&budget, status).await?;
+        match error {
+            Error::Api(_) => Err(error),
+            _ => Ok(()),
         }
     }
 }
@@ -172,6 +203,11 @@ impl DisruptionController {
         }
         let now = self.context.now();
         let (disrupted, recheck) = budget::disrupted_pods(budget, &pods, now);
+        for pod in budget::not_deleted(budget, &pods, &disrupted) {
+            let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
+            let recorder = &self.context.recorder;
+            recorder.record(pod, EventType::Warning, "NotDeleted", message);
+        }
         let status = budget::status(budget, &pods, &expected, disrupted, now);
         if let Some(at) = recheck {
             self.queue.add_after(key.clone(), until(now, at));
@@ -210,7 +246,10 @@ impl DisruptionController {
             if scales.contains_key(&owner.uid) {
                 continue;
             }
-            let (uid, scale) = self.scale(pod.namespace(), owner).await?;
+            let Some((uid, scale)) = self.scale(pod.namespace(), owner).await? else {
+                let message = format!("found no controllers for pod {}", go_quote(pod.name()));
+                return Err(Error::NotReady(message));
+            };
             // All sets of one deployment count once, but each is remembered.
             scales.insert(uid.clone(), scale);
             if uid != owner.uid {
@@ -224,81 +263,80 @@ impl DisruptionController {
         )
     }
 
-    /// The uid of what decides about the number of an owner's pods, and that number.
-    async fn scale(&self, namespace: &str, owner: &OwnerReference) -> Outcome<(String, i32)> {
+    /// The uid of what decides about the number of an owner's pods, and that number. None if the owner is gone.
+    async fn scale(
+        &self,
+        namespace: &str,
+        owner: &OwnerReference,
+    ) -> Outcome<Option<(String, i32)>> {
+        let found =
+            |uid: &str, replicas: Option<i32>| Ok(Some((uid.to_owned(), replicas.unwrap_or(1))));
         let sets = self.context.informer::<ReplicaSet>();
         if let Some(set) = resolve(&sets, namespace, owner) {
             let deployments = self.context.informer::<Deployment>();
             let deployment =
                 controller_of(set.as_ref()).and_then(|o| resolve(&deployments, namespace, o));
-            return Ok(match deployment {
-                Some(d) => (
-                    d.uid().to_owned(),
-                    d.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1),
-                ),
-                None => (
-                    set.uid().to_owned(),
-                    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1),
-                ),
-            });
+            return match deployment {
+                Some(d) => found(d.uid(), d.spec.as_ref().and_then(|s| s.replicas)),
+                None => found(set.uid(), set.spec.as_ref().and_then(|s| s.replicas)),
+            };
         }
         if let Some(set) = resolve(&self.context.informer::<StatefulSet>(), namespace, owner) {
-            return Ok((
-                set.uid().to_owned(),
-                set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1),
-            ));
+            return found(set.uid(), set.spec.as_ref().and_then(|s| s.replicas));
         }
         let controllers = self.context.informer::<ReplicationController>();
-        if let Some(controller) = resolve(&controllers, namespace, owner) {
-            let replicas = controller
-                .spec
-                .as_ref()
-                .and_then(|s| s.replicas)
-                .unwrap_or(1);
-            return Ok((controller.uid().to_owned(), replicas));
+        if let Some(c) = resolve(&controllers, namespace, owner) {
+            return found(c.uid(), c.spec.as_ref().and_then(|s| s.replicas));
         }
-        self.scale_of_any(namespace, owner).await
+        let replicas = self.scale_of_any(namespace, owner).await?;
+        Ok(replicas.map(|replicas| (owner.uid.clone(), replicas)))
     }
 
     /// Any other kind is asked for its scale subresource.
-    async fn scale_of_any(
-        &self,
-        namespace: &str,
-        owner: &OwnerReference,
-    ) -> Outcome<(String, i32)> {
-        let group = owner
-            .api_version
-            .split_once('/')
-            .map_or("", |(group, _)| group);
-        let found = discover(&self.context.client).await?;
-        let unsupported = || {
-            Error::Invalid(format!(
-                "{} {} does not implement the scale subresource",
-                owner.kind, owner.name
-            ))
+    async fn scale_of_any(&self, namespace: &str, owner: &OwnerReference) -> Outcome<Option<i32>> {
+        let client = &self.context.client;
+        let api_version = owner.api_version.as_str();
+        let group = api_version.split_once('/').map_or("", |(group, _)| group);
+        let found = match discover_group(client, group).await {
+            Err(status) if !is_not_found(&status) => return Err(status.into()),
+            found => found.unwrap_or_default(),
         };
-        let resource = found
-            .resources
-            .into_iter()
-            .find(|r| r.group == group && r.kind == owner.kind);
-        let resource = resource.ok_or_else(unsupported)?;
-        let path = format!("{}/scale", resource.path(Some(namespace), &owner.name));
-        match self
-            .context
-            .client
-            .raw(Verb::Get, path, "application/json", Bytes::new())
-            .await
-        {
-            Ok(body) => {
-                let scale: Scale =
-                    api_machinery::decode_response(&body).map_err(|_| unsupported())?;
-                Ok((
-                    owner.uid.clone(),
-                    scale.spec.and_then(|s| s.replicas).unwrap_or(0),
-                ))
-            }
-            Err(status) if is_not_found(&status) => Err(unsupported()),
-            Err(status) => Err(status.into()),
+        if let Some(resource) = found.resources.iter().find(|r| r.kind == owner.kind) {
+            let path = format!("{}/scale", resource.path(Some(namespace), &owner.name));
+            return match client
+                .raw(Verb::Get, path, "application/json", Bytes::new())
+                .await
+            {
+                Err(status) if is_not_found(&status) => {
+                    self.require_scale(resource).await.map(|()| None)
+                }
+                body => {
+                    let scale: Scale = decode_response(&body?).map_err(Status::internal_error)?;
+                    let is_owner = scale.metadata.uid.as_ref() == Some(&owner.uid);
+                    Ok(is_owner.then(|| scale.spec.and_then(|s| s.replicas).unwrap_or(0)))
+                }
+            };
         }
+        // An aggregated API that is down is asked again.
+        if let Some((_, status)) = found.failed_groups.into_iter().next() {
+            return Err(status.into());
+        }
+        let (kind, version) = (go_quote(&owner.kind), go_quote(api_version));
+        Err(Error::Invalid(format!(
+            "no matches for kind {kind} in version {version}"
+        )))
+    }
+
+    /// Upstream: `implementsScale`.
+    async fn require_scale(&self, resource: &ApiResource) -> Outcome {
+        let served = kinds(&self.context.client, &resource.group, &resource.version).await?;
+        let scale = format!("{}/scale", resource.plural);
+        if served.iter().any(|(name, _)| *name == scale) {
+            return Ok(());
+        }
+        let name = resource.name();
+        Err(Error::Invalid(format!(
+            "{name} does not implement the scale subresource"
+        )))
     }
 }

@@ -79,6 +79,23 @@ pub(super) fn disrupted_pods(
     (counting, recheck)
 }
 
+/// Pods that are still there although the time for their granted eviction has passed. `counting` is from [`disrupted_pods`].
+pub(super) fn not_deleted<'a>(
+    budget: &PodDisruptionBudget,
+    pods: &'a [Arc<Pod>],
+    counting: &BTreeMap<String, Time>,
+) -> Vec<&'a Arc<Pod>> {
+    let granted = budget
+        .status
+        .as_ref()
+        .and_then(|s| s.disrupted_pods.as_ref());
+    let is_overdue = |name: &str| {
+        granted.is_some_and(|all| all.contains_key(name)) && !counting.contains_key(name)
+    };
+    let staying = pods.iter().filter(|pod| !pod.is_deleting());
+    staying.filter(|pod| is_overdue(pod.name())).collect()
+}
+
 pub(super) fn status(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
@@ -107,11 +124,16 @@ pub(super) fn status(
         disruptions_allowed: Some(allowed),
         disrupted_pods: Some(disrupted).filter(|all| !all.is_empty()),
         observed_generation: Some(budget.generation()),
-        conditions: Some(conditions(budget, value, reason, "", now)),
+        conditions: Some(conditions(
+            budget,
+            (value, reason, ""),
+            Some(budget.generation()),
+            now,
+        )),
     }
 }
 
-/// The status of a budget that could not be worked out: nothing is allowed.
+/// The status of a budget that could not be worked out: nothing is allowed. Its numbers stay those of the observed generation.
 pub(super) fn failed(
     budget: &PodDisruptionBudget,
     message: &str,
@@ -120,20 +142,23 @@ pub(super) fn failed(
     let current = budget.status.clone().unwrap_or_default();
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
-        observed_generation: Some(budget.generation()),
         current_healthy: Some(current.current_healthy.unwrap_or(0)),
         desired_healthy: Some(current.desired_healthy.unwrap_or(0)),
         expected_pods: Some(current.expected_pods.unwrap_or(0)),
-        conditions: Some(conditions(budget, "False", "SyncFailed", message, now)),
+        conditions: Some(conditions(
+            budget,
+            ("False", "SyncFailed", message),
+            current.observed_generation,
+            now,
+        )),
         ..current
     }
 }
 
 fn conditions(
     budget: &PodDisruptionBudget,
-    status: &str,
-    reason: &str,
-    message: &str,
+    (status, reason, message): (&str, &str, &str),
+    observed_generation: Option<i64>,
     now: Timestamp,
 ) -> Vec<Condition> {
     let mut conditions = budget
@@ -146,7 +171,7 @@ fn conditions(
         status: status.into(),
         reason: reason.into(),
         message: message.into(),
-        observed_generation: Some(budget.generation()),
+        observed_generation: observed_generation.filter(|generation| *generation != 0),
         last_transition_time: Time(now),
     };
     match conditions
@@ -233,6 +258,8 @@ mod tests {
         let pods = pods(2, 0);
         let (counting, recheck) = disrupted_pods(&budget, &pods, Timestamp::UNIX_EPOCH);
         assert_eq!(counting.keys().collect::<Vec<_>>(), ["p0"]);
+        assert!(not_deleted(&budget, &pods, &counting).is_empty());
+        assert_eq!(not_deleted(&budget, &pods, &BTreeMap::new()), [&pods[0]]);
         let ends = recheck.expect("a time");
         assert_eq!(ends.as_second(), 120);
         let expected = expected(&budget, 2, Vec::new()).expect("valid");
@@ -247,5 +274,14 @@ mod tests {
     fn a_budget_without_numbers_expects_no_pods() {
         let found = expected(&PodDisruptionBudget::default(), 3, Vec::new());
         assert_eq!(found.expect("valid"), Expected::default());
+    }
+
+    #[test]
+    fn a_failure_allows_nothing_and_does_not_observe_the_generation() {
+        let budget = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "disruptionsAllowed": 3}});
+        let budget = serde_json::from_value(budget).expect("a budget");
+        let status = failed(&budget, "why", Timestamp::UNIX_EPOCH);
+        let found = (status.disruptions_allowed, status.observed_generation);
+        assert_eq!(found, (Some(0), Some(1)));
     }
 }
