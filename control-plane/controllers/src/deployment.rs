@@ -8,6 +8,7 @@
 mod plan;
 mod postponed;
 mod revision;
+mod rollback;
 mod status;
 
 use std::sync::Arc;
@@ -161,10 +162,14 @@ impl Controller for DeploymentController {
         }
         self.sync_new(&mut rollout).await?;
         let paused = plan::is_paused(&rollout.deployment);
+        let rollback = rollback::requested(&rollout.deployment);
+        if let Some(to) = rollback.filter(|_| !paused) {
+            return self.roll_back(&mut rollout, to).await;
+        }
         if paused || plan::is_scaling_event(&rollout.deployment, &rollout.all()) {
             let steps = plan::proportional(&rollout.deployment, rollout.new.as_ref(), &rollout.old);
             self.scale(&mut rollout, steps).await?;
-            if paused {
+            if paused && rollback.is_none() {
                 self.clean_up(&rollout).await?;
             }
             return self.report(&rollout, Progress::Keep).await;
@@ -192,6 +197,16 @@ impl DeploymentController {
             };
             self.context.client.update_status(&changed).await?;
         }
+        Ok(())
+    }
+
+    /// Changes only the deployment. The rollout follows from that change.
+    async fn roll_back(&self, rollout: &mut Rollout, to: i64) -> Outcome {
+        self.ensure_new(rollout).await?;
+        let mut changed = rollout.deployment.clone();
+        let (event_type, reason, message) = rollback::roll_back(&mut changed, &rollout.all(), to);
+        self.context.client.update(&changed).await?;
+        self.event(&changed, event_type, reason, message);
         Ok(())
     }
 
@@ -238,6 +253,7 @@ impl DeploymentController {
                     .pods
                     .by_owner(set.uid())
                     .iter()
+                    .filter(|p| p.namespace() == set.namespace())
                     .any(|p| is_controlled_by(p.as_ref(), set) && !is_terminal(p))
         })
     }

@@ -457,4 +457,39 @@ mod tests {
             .collect();
         assert_eq!(names, ["a", "bb"]);
     }
+
+    #[test]
+    fn added_and_removed_replicas_are_shared_among_the_sets() {
+        // Replicas, maxSurge, the former maximum, and the sizes of the new set and the older ones, before and after.
+        type Sizes = [i32; 3];
+        let table: [(i32, &str, i32, Sizes, Sizes); 13] = [
+            (12, "0", 10, [10, 0, 0], [12, 0, 0]),
+            (10, "0", 5, [2, 3, 0], [4, 6, 0]),
+            (3, "0", 5, [2, 3, 0], [1, 2, 0]),
+            (4, "0", 9, [8, 1, 0], [4, 0, 0]),
+            (10, "0", 7, [2, 3, 2], [3, 4, 3]),
+            (8, "0", 13, [2, 8, 3], [1, 5, 2]),
+            (4, "0", 3, [1, 1, 1], [2, 1, 1]),
+            (2, "0", 3, [1, 1, 1], [1, 1, 0]),
+            (5, "0", 4, [0, 2, 2], [0, 3, 2]),
+            (0, "0", 6, [3, 2, 1], [0, 0, 0]),
+            (6, "0", 6, [0, 0, 0], [6, 0, 0]),
+            (20, "2", 12, [6, 6, 0], [11, 11, 0]),
+            (50, "6", 13, [5, 8, 0], [22, 34, 0]),
+        ];
+        for (replicas, surge, max, before, expected) in table {
+            let sets =
+                [("new", 0), ("ol", 1), ("o", 2)].map(|(name, at)| set(name, before[at], 0, max));
+            let steps = proportional(
+                &deployment(replicas, surge, "1"),
+                Some(&sets[0]),
+                &sets[1..],
+            );
+            let after = sets.each_ref().map(|set| {
+                let step = steps.iter().find(|step| step.name == set.name());
+                step.map_or(size(set), |step| step.to)
+            });
+            assert_eq!(after, expected, "{before:?} to {replicas}");
+        }
+    }
 }

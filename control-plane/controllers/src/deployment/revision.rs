@@ -16,8 +16,8 @@ const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
-const NOT_COPIED: [&str; 6] = [
+pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
+pub(super) const NOT_COPIED: [&str; 6] = [
     LAST_APPLIED,
     REVISION,
     REVISION_HISTORY,
@@ -26,7 +26,7 @@ const NOT_COPIED: [&str; 6] = [
     ROLLBACK_TO,
 ];
 /// Label that tells the sets of one deployment apart.
-const TEMPLATE_HASH: &str = "pod-template-hash";
+pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
 /// Longest list of former revisions, in characters.
 const HISTORY_LIMIT: usize = 2000;
 /// Longest name of an object.

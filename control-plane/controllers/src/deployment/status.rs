@@ -242,8 +242,14 @@ impl Reporter {
                 .and_then(|s| s.ready_replicas)
                 .unwrap_or(0)
         };
-        let terminating =
-            |set: &ReplicaSet| set.status.as_ref().and_then(|s| s.terminating_replicas);
+        // A set that its controller has not seen yet has no pods.
+        let terminating = |set: &ReplicaSet| {
+            let status = set.status.as_ref();
+            let is_new = status.and_then(|s| s.observed_generation).unwrap_or(0) == 0;
+            status
+                .and_then(|s| s.terminating_replicas)
+                .or(is_new.then_some(0))
+        };
         let available = sum(&available);
         let current = deployment.status.as_ref();
         DeploymentStatus {
@@ -471,5 +477,20 @@ mod tests {
             .pause_or_resume(&resumed)
             .expect("a change");
         assert_eq!(text(&status), "Progressing=Unknown DeploymentResumed");
+    }
+
+    #[test]
+    fn terminating_pods_are_counted_beside_a_set_that_is_new() {
+        let with = |observed, terminating| {
+            let mut set = set(0, 0);
+            let status = set.status.get_or_insert_default();
+            (status.observed_generation, status.terminating_replicas) = (observed, terminating);
+            set
+        };
+        for (observed, expected) in [(None, Some(2)), (Some(1), None)] {
+            let sets = [&with(Some(1), Some(2)), &with(observed, None)];
+            let status = Reporter::new(at(0)).counts(&deployment(false), None, &sets);
+            assert_eq!(status.terminating_replicas, expected);
+        }
     }
 }

@@ -31,7 +31,7 @@ daemon-set-controller create,delete,patch pods
 daemon-set-controller create,delete,patch,update controllerrevisions
 daemon-set-controller update daemonsets/status
 deployment-controller create,delete,patch,update replicasets
-deployment-controller update deployments/status
+deployment-controller update deployments,deployments/status
 device-taint-eviction-controller delete pods
 device-taint-eviction-controller patch pods/status
 disruption-controller update poddisruptionbudgets/status,pods/status
