@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corev1_helpers::is_sidecar;
+use component_helpers::resource::{Options, is_pod_level, pod_requests};
 use corev1_helpers::quantity::milli;
+use corev1_helpers::{TypedPod, is_sidecar};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -290,11 +291,17 @@ fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
     let Some(spec) = &pod.spec else {
         return Ok(0);
     };
-    let of_pod = spec.resources.as_ref().and_then(|r| r.requests.as_ref());
-    if let Some(request) = of_pod.and_then(|all| all.get(resource))
-        && container.is_empty()
-    {
-        return Ok(milli(request));
+    let of_pod = spec.resources.iter().flat_map(|r| &r.requests);
+    if container.is_empty() && of_pod.flatten().any(|(name, _)| is_pod_level(name)) {
+        // Its containers need no requests then.
+        let requests = pod_requests(&TypedPod::new(pod), Options::default());
+        let request = requests.get(resource).map(|amount| amount.milli_value());
+        return request.ok_or_else(|| {
+            format!(
+                "missing pod-level request for {resource} in Pod {}",
+                pod.name()
+            )
+        });
     }
     let sidecars = spec
         .init_containers

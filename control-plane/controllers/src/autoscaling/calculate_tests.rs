@@ -257,6 +257,18 @@ fn a_pods_own_request_comes_before_those_of_its_containers() {
     assert_eq!(request(&pod, "", "memory"), Ok((3 << 20) * 1000));
 }
 
+#[test]
+fn a_pod_with_requests_of_its_own_needs_none_in_its_containers() {
+    let pod = json!({"metadata": {"name": "p"}, "spec": {
+        "resources": {"requests": {"cpu": "3"}}, "overhead": {"cpu": "250m"},
+        "containers": [{"name": "main", "resources": {"requests": {"memory": "2"}}}, {"name": "other"}]}});
+    let pod: Pod = serde_json::from_value(pod).expect("a pod");
+    assert_eq!(request(&pod, "", "cpu"), Ok(3250));
+    assert_eq!(request(&pod, "", "memory"), Ok(2000));
+    let missing = "missing pod-level request for gpu in Pod p";
+    assert_eq!(request(&pod, "", "gpu"), Err(missing.to_owned()));
+}
+
 /// Whatever an adapter says of them.
 #[test]
 fn the_largest_values_are_values() {
