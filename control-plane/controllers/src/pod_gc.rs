@@ -35,6 +35,9 @@ const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// Index: every finished pod.
 const FINISHED: &str = "finished";
 
+/// Since when each node has been missed.
+type Missing = Arc<Mutex<HashMap<String, Timestamp>>>;
+
 /// The key that stands for all finished pods together.
 fn finished_key() -> ObjectKey {
     ObjectKey::default()
@@ -68,9 +71,12 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::of(new.as_ref()));
         }
     });
-    let (keys, on_node) = (queue.clone(), pods.clone());
+    let missing = Missing::default();
+    let (keys, on_node, quarantined) = (queue.clone(), pods.clone(), missing.clone());
     nodes.on_change(move |change| {
         let node = change.object();
+        // A node that is back gets a new quarantine when it is deleted again.
+        quarantined.lock().remove(node.name());
         if matches!(change, Change::Deleted(_)) || is_out_of_service(node) || is_fencing(node) {
             on_node
                 .by_index(BY_NODE, node.name())
@@ -84,7 +90,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         pods,
         nodes,
         summaries: context.pod_summaries(),
-        missing: Mutex::default(),
+        missing,
     })
 }
 
@@ -123,8 +129,7 @@ struct PodGc {
     pods: Informer<Pod>,
     summaries: Summaries<PodSummary>,
     nodes: Informer<Node>,
-    /// Since when a node has been missed.
-    missing: Mutex<HashMap<String, Timestamp>>,
+    missing: Missing,
 }
 
 #[async_trait]
@@ -146,7 +151,6 @@ impl Controller for PodGc {
         }
         match self.nodes.get(&ObjectKey::new("", node)) {
             Some(known) => {
-                self.missing.lock().remove(node);
                 if !pod.is_deleting() {
                     return Ok(());
                 }
@@ -203,13 +207,15 @@ impl PodGc {
         if threshold == 0 || self.pods.count_by_index(FINISHED, FINISHED) <= threshold {
             return Ok(());
         }
+        // A pod that cannot be deleted must not keep all newer ones.
+        let mut outcome = Ok(());
         for chosen in surplus(self.summaries.by_index(FINISHED, FINISHED), threshold) {
             let pod = self.pods.get(&chosen.metadata.key);
             if let Some(pod) = pod.filter(|pod| pod.uid() == chosen.uid()) {
-                self.remove(&pod, None).await?;
+                outcome = outcome.and(self.remove(&pod, None).await);
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Deletes the pod at once: nobody is left to shut it down. What was still running counts as failed.
@@ -222,6 +228,7 @@ impl PodGc {
                 None => json!({"metadata": {"uid": pod.uid()}}),
             };
             patch["status"]["phase"] = json!("Failed");
+            patch["status"]["observedGeneration"] = json!(pod.metadata.generation);
             match self
                 .context
                 .client

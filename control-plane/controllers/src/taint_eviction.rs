@@ -78,6 +78,11 @@ fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
         .filter(|taint| taint.effect == "NoExecute")
 }
 
+/// A pod that was deleted for another reason is still marked as disrupted: a Job's failure policy may depend on that.
+fn is_evicted(pod: &Pod) -> bool {
+    pod.is_deleting() && condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True")
+}
+
 /// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
 fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
     match at < started - HANDOVER {
@@ -99,7 +104,7 @@ struct TaintEviction {
 impl Controller for TaintEviction {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let known = self.deadlines.lock().remove(key);
-        let Some(pod) = self.pods.get(key).filter(|pod| !pod.is_deleting()) else {
+        let Some(pod) = self.pods.get(key).filter(|pod| !is_evicted(pod)) else {
             return Ok(());
         };
         let Some(node) = self.nodes.get(&ObjectKey::new("", node_name(&pod))) else {
@@ -297,5 +302,19 @@ mod tests {
         assert_eq!(check(5000, -1), Some(200), "from when the pod came");
         assert_eq!(check(5000, -1000), Some(300));
         assert_eq!(check(-5000, -1), Some(300));
+    }
+
+    #[test]
+    fn a_terminating_pod_is_evicted_once() {
+        for (deleted, target, expected) in [
+            (None, "True", false),
+            (Some(Time(at(0))), "False", false),
+            (Some(Time(at(0))), "True", true),
+        ] {
+            let pod = json!({"metadata": {"deletionTimestamp": deleted},
+                "status": {"conditions": [{"type": "DisruptionTarget", "status": target}]}});
+            let pod = serde_json::from_value(pod).expect("a pod");
+            assert_eq!(is_evicted(&pod), expected, "{deleted:?} {target}");
+        }
     }
 }

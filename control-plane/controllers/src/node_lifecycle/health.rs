@@ -1,7 +1,7 @@
 //! When a node last sent a heartbeat, and what its status says once it has been silent for too long.
 //!
-//! A renewal counts from the moment at which it is seen, whatever the node's clock says. Only of renewals from before this
-//! term of leadership nothing is known but the node's word: it is taken, but every node gets the time to renew first.
+//! A renewal counts from the moment at which it is seen, whatever the node's clock says. A new leader counts the renewals
+//! that it finds as made just now, because no node could report while there was no API.
 
 use std::collections::HashMap;
 
@@ -18,8 +18,6 @@ use crate::support::Meta;
 
 /// Conditions that only the node itself can know.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
-/// Two renewals of a Lease: after a change of leadership, or a time without an API, a node that lives shows it in this time.
-const RENEWAL_GRACE: SignedDuration = SignedDuration::from_secs(20);
 
 /// The last heartbeat of every node.
 pub(super) struct Heartbeats {
@@ -49,16 +47,9 @@ impl Heartbeats {
         let Change::Applied { old, new } = change else {
             return;
         };
-        let Some(said) = beat(new) else { return };
-        let at = match old {
-            Some(old) if beat(old) == Some(said) => return,
-            // It was there before this term began.
-            None if new.created() < self.started => said.min(now),
-            _ => now,
-        };
-        let mut last = self.last.lock();
-        let known = last.entry(node.to_owned()).or_insert(at);
-        *known = at.max(*known);
+        if beat(new).is_some() && beat(new) != old.as_deref().and_then(beat) {
+            self.last.lock().insert(node.to_owned(), now);
+        }
     }
 
     pub(super) fn hear_lease(&self, change: &Change<Lease>, now: Timestamp) {
@@ -93,9 +84,10 @@ impl Heartbeats {
     pub(super) fn deadline(&self, node: &Node, grace: SignedDuration) -> Timestamp {
         let heard = self.last.lock().get(node.name()).copied();
         let last = heard.map_or(node.created(), |heard| heard.max(node.created()));
-        // What is promised stays the measure where it is shorter than usual.
-        let time_to_return = RENEWAL_GRACE.min(grace / 5 * 2);
-        after(last, grace).max(self.started + time_to_return)
+        match ready_status(node) {
+            Some(_) => after(last.max(self.started), grace),
+            None => after(last, grace),
+        }
     }
 }
 
@@ -189,9 +181,9 @@ mod tests {
         }
     }
 
-    /// What a node that is silent since second 110 says in this term, and when it is noticed with a grace of 50 s.
-    fn noticed(term_began: i64, hear: impl Fn(&Heartbeats)) -> i64 {
-        let heartbeats = Heartbeats::new(at(term_began));
+    /// When a node is noticed with a grace of 50 s, after these heartbeats.
+    fn noticed(hear: impl Fn(&Heartbeats)) -> i64 {
+        let heartbeats = Heartbeats::new(at(0));
         hear(&heartbeats);
         let mut node = node(0);
         node.metadata.name = Some("n".into());
@@ -211,36 +203,19 @@ mod tests {
                 heartbeats.hear("n", &other, lease_beat, at(seen + 30));
             }
         };
-        assert_eq!(noticed(10, renewed(110, 110)), 160, "with a Lease");
-        assert_eq!(
-            noticed(10, renewed(900, 110)),
-            160,
-            "by a clock that is ahead"
-        );
-        assert_eq!(
-            noticed(10, renewed(101, 110)),
-            160,
-            "by a clock that is behind"
-        );
+        assert_eq!(noticed(renewed(110, 110)), 160, "with a Lease");
+        assert_eq!(noticed(renewed(900, 110)), 160, "by a clock that is ahead");
+        assert_eq!(noticed(renewed(101, 110)), 160, "by a clock that is behind");
         let reported = |heartbeats: &Heartbeats| {
             let report = change(Some(&node(100)), &node(110));
             heartbeats.hear("n", &report, status_beat, at(110));
         };
-        assert_eq!(noticed(10, reported), 160, "without a Lease");
-        assert_eq!(
-            noticed(-50, |_| {}),
-            50,
-            "never heard of: from its creation"
-        );
+        assert_eq!(noticed(reported), 160, "without a Lease");
+        assert_eq!(noticed(|_| {}), 50, "never heard of: from its creation");
         let found = |heartbeats: &Heartbeats| {
-            heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(120))
+            heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(500))
         };
-        assert_eq!(noticed(120, found), 160, "by a leader that came later");
-        assert_eq!(
-            noticed(500, found),
-            520,
-            "after a time without an API it may return"
-        );
+        assert_eq!(noticed(found), 550, "a new leader grants the whole period");
     }
 
     #[test]
