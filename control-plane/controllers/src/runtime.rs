@@ -65,7 +65,7 @@ async fn run(
         };
         let client = Client::new(backend.clone(), user).fenced(fence.clone());
         let context = Context {
-            recorder: EventRecorder::start(client.clone(), row.identity),
+            recorder: EventRecorder::start(client.clone(), row.event_source()),
             client,
             informers: informers.clone(),
             clock: Arc::new(Timestamp::now),

@@ -10,12 +10,29 @@ use crate::context::{Context, Controller, Queue};
 pub(crate) struct Row {
     /// Kubernetes' name of it, as in `--controllers`. Two rows may be two parts of one controller.
     pub(crate) name: &'static str,
-    /// The service account in `kube-system` that it acts as, or the user, if it has a colon; also the source of its events.
+    /// The service account in `kube-system` that it acts as, or the user, if it has a colon.
     pub(crate) identity: &'static str,
     /// Keys that are worked on at the same time.
     pub(crate) workers: usize,
     /// Registers with the informers and returns what reconciles one key.
     pub(crate) start: fn(&Context, &Queue) -> Arc<dyn Controller>,
+}
+
+impl Row {
+    /// The component that its events name, which upstream does not always derive from the identity.
+    pub(crate) fn event_source(&self) -> &'static str {
+        match self.name {
+            "daemonset-controller" | "taint-eviction-controller" => self.name,
+            "disruption-controller" => "controllermanager",
+            "endpointslice-controller" => "endpoint-slice-controller",
+            "endpointslice-mirroring-controller" => "endpoint-slice-mirroring-controller",
+            "ephemeral-volume-controller" => "ephemeral_volume",
+            "garbage-collector-controller" | "service-cidr-controller" => self.name,
+            "node-ipam-controller" => "cidrAllocator",
+            "resourceclaim-controller" => "resource_claim",
+            _ => self.identity,
+        }
+    }
 }
 
 const fn row(

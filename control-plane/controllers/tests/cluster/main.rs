@@ -8,6 +8,7 @@ mod autoscaling;
 mod binding;
 mod certificates;
 mod devices;
+mod faults;
 mod fixture;
 mod garbage;
 mod load_balancers;
@@ -19,6 +20,7 @@ mod scale;
 mod stuck;
 mod tokens;
 mod volumes;
+mod workloads;
 mod writes;
 
 use fixture::{Cluster, names};

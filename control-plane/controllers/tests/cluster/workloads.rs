@@ -1,0 +1,122 @@
+//! Rollouts and budgets whose outcome depends on timers, on the order of writes, or on other objects.
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::fixture::{Cluster, names};
+use crate::{selector, template};
+
+fn workload(spec: Value) -> Value {
+    let mut workload = json!({"metadata": {"name": "w"}, "spec": {"selector": selector("w"), "template": template("w", "one")}});
+    json_patch::merge(&mut workload["spec"], &spec);
+    workload
+}
+
+/// Waits until there are exactly so many pods, and all run the image.
+async fn running(cluster: &Cluster, count: usize, image: &str) {
+    let runs = |pod: &Pod| {
+        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+        let found = pod
+            .spec
+            .as_ref()
+            .and_then(|s| s.containers[0].image.as_deref());
+        (phase, found) == (Some("Running"), Some(image))
+    };
+    let all_run = |pods: &[Pod]| pods.len() == count && pods.iter().all(runs);
+    cluster.eventually_list("default", all_run).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_surge_goes_on_when_the_new_pod_has_been_ready_long_enough() {
+    let cluster = Cluster::start().await;
+    let strategy =
+        json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}});
+    cluster
+        .create_in::<DaemonSet>("default", workload(strategy))
+        .await;
+    running(&cluster, 1, "one").await;
+    let old = names(&cluster.list::<Pod>("default").await).remove(0);
+    let ready =
+        json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}]);
+    let status = json!({"status": {"conditions": ready}});
+    cluster
+        .merge_into::<Pod>("default", &old, "status", status)
+        .await;
+    // The agent reports this time for every new pod, which is therefore available in two seconds.
+    let ready_since: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
+    let seconds = Timestamp::now().duration_since(ready_since).as_secs() + 2;
+    let second = json!({"spec": {"minReadySeconds": seconds, "template": template("w", "two")}});
+    cluster.merge::<DaemonSet>("default", "w", second).await;
+    running(&cluster, 1, "two").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_daemon_set_restores_its_deleted_revision() {
+    let cluster = Cluster::start().await;
+    cluster
+        .create_in::<DaemonSet>("default", workload(json!({})))
+        .await;
+    let is_ready = |set: &DaemonSet| set.status.as_ref().is_some_and(|s| s.number_ready == 1);
+    cluster.eventually("default", "w", is_ready).await;
+    let name = names(&cluster.list::<ControllerRevision>("default").await).remove(0);
+    cluster
+        .delete::<ControllerRevision>("default", &name, None)
+        .await;
+    cluster
+        .eventually_count::<ControllerRevision>("default", 1)
+        .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stateful_set_without_a_partition_updates_pods_that_go_at_once() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"replicas": 2, "updateStrategy": {"type": "RollingUpdate"},
+        "template": {"spec": {"terminationGracePeriodSeconds": 0}}});
+    cluster
+        .create_in::<StatefulSet>("default", workload(spec))
+        .await;
+    running(&cluster, 2, "one").await;
+    let second = json!({"spec": {"template": template("w", "two")}});
+    cluster.merge::<StatefulSet>("default", "w", second).await;
+    running(&cluster, 2, "two").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_annotation_rolls_a_deployment_back() {
+    let cluster = Cluster::start().await;
+    cluster
+        .create_in::<Deployment>("default", workload(json!({})))
+        .await;
+    running(&cluster, 1, "one").await;
+    let second = json!({"spec": {"template": template("w", "two")}});
+    cluster.merge::<Deployment>("default", "w", second).await;
+    running(&cluster, 1, "two").await;
+    let request = json!({"metadata": {"annotations": {"deprecated.deployment.rollback.to": "1"}}});
+    cluster.merge::<Deployment>("default", "w", request).await;
+    running(&cluster, 1, "one").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_budget_names_the_owner_that_has_no_scale() {
+    let cluster = Cluster::start().await;
+    let spec = json!({"selector": null, "template": {"spec": {"restartPolicy": "Never"}}});
+    cluster.create_in::<Job>("default", workload(spec)).await;
+    let budget = json!({"metadata": {"name": "w"}, "spec": {"selector": selector("w"), "maxUnavailable": 1}});
+    cluster
+        .create_in::<PodDisruptionBudget>("default", budget)
+        .await;
+    let says_why = |budget: &PodDisruptionBudget| {
+        let mut conditions = budget.status.iter().flat_map(|s| &s.conditions).flatten();
+        conditions.any(|c| c.message == "jobs.batch does not implement the scale subresource")
+    };
+    cluster.eventually("default", "w", says_why).await;
+    cluster.stop().await;
+}
