@@ -20,22 +20,21 @@ pub fn aggregated_rules(role: &Value, all: &[Arc<Value>]) -> Option<Vec<PolicyRu
     let selectors = role["aggregationRule"]["clusterRoleSelectors"]
         .as_array()
         .filter(|s| !s.is_empty())?;
-    let mut sources: Vec<&Arc<Value>> = all
+    let mut others: Vec<&Arc<Value>> = all
         .iter()
         .filter(|other| other["metadata"]["name"] != role["metadata"]["name"])
-        .filter(|other| {
-            selectors
-                .iter()
-                .any(|s| selects(s, other["metadata"]["labels"].as_object()))
-        })
         .collect();
-    sources.sort_by(|a, b| {
+    others.sort_by(|a, b| {
         a["metadata"]["name"]
             .as_str()
             .cmp(&b["metadata"]["name"].as_str())
     });
+    let sources = selectors.iter().flat_map(|selector| {
+        let others = others.iter();
+        others.filter(move |other| selects(selector, other["metadata"]["labels"].as_object()))
+    });
     let mut rules: Vec<PolicyRule> = Vec::new();
-    for rule in sources.iter().flat_map(|source| rules_in(source).to_vec()) {
+    for rule in sources.flat_map(|source| rules_in(source).to_vec()) {
         if !rules.contains(&rule) {
             rules.push(rule);
         }
@@ -50,6 +49,8 @@ fn selects(selector: &Value, labels: Option<&Map<String, Value>>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::rbac::bootstrap_objects;
 
@@ -82,5 +83,24 @@ mod tests {
         assert!(
             rules("view") > 8 && rules("edit") > rules("view") && rules("admin") > rules("edit")
         );
+    }
+
+    #[test]
+    fn rules_come_once_in_the_order_of_selectors_and_then_of_names() {
+        let source = |name: &str, label: &str, verb: &str| {
+            let metadata = json!({"name": name, "labels": {label: "true"}});
+            Arc::new(json!({"metadata": metadata, "rules": [{"verbs": [verb]}]}))
+        };
+        let all = [
+            source("d", "first", "list"),
+            source("c", "first", "get"),
+            source("b", "second", "get"),
+            source("a", "second", "watch"),
+        ];
+        let selectors = ["first", "second"].map(|label| json!({"matchLabels": {label: "true"}}));
+        let role = json!({"aggregationRule": {"clusterRoleSelectors": selectors}});
+        let rules = aggregated_rules(&role, &all).expect("not aggregated yet");
+        let verbs = rules.iter().map(|rule| json!(rule)["verbs"][0].clone());
+        assert_eq!(Vec::from_iter(verbs), ["get", "list", "watch"]);
     }
 }

@@ -23,7 +23,7 @@ use super::count::{MEASURED, counted, quota_status};
 const QUOTAS: &str = "resourcequotas";
 /// Recounts everything this often, as upstream.
 const RESYNC: Duration = Duration::from_secs(300);
-/// After this, a quota that changed while it was counted is counted again, and a resource that was not served is looked for.
+/// After this, a quota that could not be written is counted again, and a resource that was not served is looked for.
 const RETRY: Duration = Duration::from_secs(1);
 /// Events that are taken together.
 const BATCH: usize = 65_536;
@@ -54,6 +54,8 @@ pub async fn run_quota_controller(
     let mut resync = tokio::time::interval(RESYNC);
     let mut missed = BTreeSet::new();
     let mut unserved = false;
+    // The quotas whose failure was logged since the last resync.
+    let mut logged = BTreeSet::new();
     let mut retry = tokio::time::interval(RETRY);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -63,7 +65,10 @@ pub async fn run_quota_controller(
                 let changed = batch.iter().any(|((_, plural), _)| plural == QUOTAS);
                 (batch.into_iter().map(|(_, namespace)| namespace).collect(), changed)
             }
-            _ = resync.tick() => (BTreeSet::from([String::new()]), true),
+            _ = resync.tick() => {
+                logged.clear();
+                (BTreeSet::from([String::new()]), true)
+            }
             _ = retry.tick(), if unserved || !missed.is_empty() => (std::mem::take(&mut missed), unserved),
         };
         if quotas_changed {
@@ -78,8 +83,11 @@ pub async fn run_quota_controller(
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
-            if !correct(&client, &reader, &quota).await {
+            if let Err(status) = correct(&client, &reader, &quota).await {
                 missed.insert(quota.namespace().to_owned());
+                if !status.is_conflict() && logged.insert(quota.uid().to_owned()) {
+                    tracing::warn!(%status, quota = quota.name(), "failed to update ResourceQuota usage; retrying");
+                }
             }
         }
         tokio::time::sleep(RECOUNT_PAUSE_LIMIT.min(RECOUNT_PAUSE_FACTOR * started.elapsed())).await;
@@ -140,7 +148,9 @@ fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     let relevant = match plural {
         _ if gone => true,
         "resourcequotas" => true,
-        "pods" => has_any(json, &["\"Succeeded\"", "\"Failed\"", "\"PodResize"]),
+        "pods" => {
+            has_any(json, &["\"Succeeded\"", "\"Failed\"", "\"PodResize"]) || may_be_resized(json)
+        }
         "persistentvolumeclaims" => has_any(
             json,
             &["\"allocatedResources", "olumeAttributesClassName\""],
@@ -168,27 +178,29 @@ fn is_counted(quota: &Value) -> bool {
         })
 }
 
+/// Whether the pod's spec was changed. A smaller size frees resources when the status shows it, and no condition need tell of that.
+fn may_be_resized(pod: &[u8]) -> bool {
+    scan::find(pod, &["metadata", "generation"]).is_some_and(|generation| generation != b"1")
+}
+
 fn has_any(json: &[u8], texts: &[&str]) -> bool {
     let mut texts = texts.iter();
     texts.any(|text| memchr::memmem::find(json, text.as_bytes()).is_some())
 }
 
-/// Writes what the quota's status should be; false if it must be counted again.
-async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Value>) -> bool {
+/// Writes what the quota's status should be. After an error it must be counted again.
+async fn correct(
+    client: &Client,
+    reader: &Arc<dyn ObjectReader>,
+    quota: &Arc<Value>,
+) -> Result<(), Status> {
     // What is counted must be at least as new as the quota: what was made with it must be among it.
-    if reader
-        .get_latest("", "resourcequotas", "", "")
-        .await
-        .is_err()
-    {
-        return false;
-    }
+    reader.get_latest("", "resourcequotas", "", "").await?;
     // It parses every object of the namespace, for which the other controllers shall not wait.
     let (reader, counted) = (reader.clone(), quota.clone());
-    let status = match tokio::task::spawn_blocking(move || quota_status(&*reader, &counted)).await {
-        Ok(Some(status)) => status,
-        Ok(None) => return true,
-        Err(_) => return false,
+    let counting = tokio::task::spawn_blocking(move || quota_status(&*reader, &counted));
+    let Some(status) = counting.await.map_err(Status::internal_error)? else {
+        return Ok(());
     };
     let mut quota = Value::clone(quota);
     quota["status"] = status;
@@ -206,11 +218,29 @@ async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Va
         )
         .await
     {
-        Err(status) if status.is_conflict() => false,
-        Err(status) if !status.is_not_found() => {
-            tracing::warn!(%status, quota = quota.name(), "failed to update ResourceQuota usage");
-            true
+        Err(status) if !status.is_not_found() => Err(status),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pods_that_have_ended_or_were_resized_cause_a_recount() {
+        for (generation, phase, expected) in [
+            (1, "Running", None),
+            (1, "Succeeded", Some("ns")),
+            (2, "Running", Some("ns")),
+            (10, "Running", Some("ns")),
+        ] {
+            let pod = json!({"metadata": {"generation": generation, "namespace": "ns"}, "status": {"phase": phase}});
+            let json = pod.to_string().into();
+            let found = touched("pods", &RawEvent::Applied { json });
+            assert_eq!(found.as_deref(), expected, "{pod}");
         }
-        _ => true,
     }
 }

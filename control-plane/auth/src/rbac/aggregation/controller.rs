@@ -1,6 +1,7 @@
 //! Keeps aggregated ClusterRoles up to date: the cluster role aggregation controller. Runs where the leader runs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Client, ObjectReader, RawEvent, User, Verb, escape};
 use api_machinery::{ObjectExt, Status};
@@ -15,6 +16,9 @@ const CONTROLLER: &str = "clusterrole-aggregation-controller";
 const PLURAL: &str = "clusterroles";
 /// Events that are taken together.
 const BATCH: usize = 256;
+/// After a write has failed. The wait doubles up to the second.
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+const LAST_RETRY: Duration = Duration::from_secs(60);
 
 /// Watches all ClusterRoles and writes rules that are out of date. Ends only when it is dropped.
 ///
@@ -26,19 +30,29 @@ pub async fn aggregate_cluster_roles(
 ) -> Result<(), Status> {
     let client = client.as_user(User::controller(CONTROLLER));
     let mut events = client.backend().watch(GROUP, PLURAL)?.ready_chunks(BATCH);
-    while let Some(batch) = events.next().await {
-        let changed = batch
-            .iter()
-            .any(|e| matches!(e, RawEvent::Applied { .. } | RawEvent::Deleted { .. }));
-        if changed && let Err(status) = aggregate(&client, &*reader).await {
-            // The next change of any role tries again.
-            tracing::warn!(%status, "failed to aggregate a ClusterRole");
+    let mut retry: Option<Duration> = None;
+    loop {
+        tokio::select! {
+            batch = events.next() => {
+                let is_change = |e: &RawEvent| matches!(e, RawEvent::Applied { .. } | RawEvent::Deleted { .. });
+                match batch {
+                    None => return Ok(()),
+                    Some(batch) if !batch.iter().any(is_change) => continue,
+                    Some(_) => {}
+                }
+            }
+            () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
         }
+        retry = match aggregate(&client, &*reader).await {
+            true => None,
+            false => Some(retry.map_or(FIRST_RETRY, |last| LAST_RETRY.min(last * 2))),
+        };
     }
-    Ok(())
 }
 
-async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
+/// False if a role could not be written. The others are written all the same: they may have lost permissions.
+async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
+    let mut is_done = true;
     let all = reader.list(GROUP, PLURAL, None);
     for role in &all {
         let Some(rules) = aggregated_rules(role, &all) else {
@@ -54,9 +68,12 @@ async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> Result<(), Sta
             .raw(Verb::Patch, path, "application/apply-patch+yaml", body)
             .await
         {
-            Err(status) if !status.is_conflict() && !status.is_not_found() => return Err(status),
+            Err(status) if !status.is_conflict() && !status.is_not_found() => {
+                tracing::warn!(%status, role = role.name(), "failed to aggregate a ClusterRole; retrying");
+                is_done = false;
+            }
             _ => {}
         }
     }
-    Ok(())
+    is_done
 }
