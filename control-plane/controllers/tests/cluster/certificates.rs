@@ -1,6 +1,7 @@
 //! Certificate requests: approved and signed for the node that asks, refused to others.
 
 use crate::agent;
+use crate::faults::{Faulty, cluster_without};
 use crate::fixture::Cluster;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node};
@@ -174,6 +175,41 @@ async fn a_node_gets_no_certificate_for_the_names_of_others() {
         names.value.general_names,
         [GeneralName::IPAddress(&[192, 0, 2, 21])]
     );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_are_protected_before_an_informer_shows_them() {
+    const APPROVER: &str = "certificatesigningrequest-approving-controller";
+    let cluster = cluster_without(APPROVER).await;
+    cluster.eventually::<Node>("", agent::NODE, |_| true).await;
+    let names = ["192.0.2.21", "api.example.org", "192.0.2.22"];
+    let addresses = names.map(|name| json!({"type": "Hostname", "address": name}));
+    let status = json!({"status": {"addresses": addresses}});
+    cluster
+        .merge_into::<Node>("", agent::NODE, "status", status)
+        .await;
+    let api = Faulty::lagging(&cluster, &["configmaps", "nodes"]);
+    let _running = api.run(APPROVER);
+    let first_condition = async |name: &str| {
+        let asked = request(name, SERVING, "server auth", &names);
+        as_node(&cluster).create(None, &asked).await.expect("asked");
+        let first = |request: &CertificateSigningRequest| {
+            request.status.clone()?.conditions?.into_iter().next()
+        };
+        let decided = cluster.eventually("", name, |r| first(r).is_some()).await;
+        first(&decided).expect("a condition")
+    };
+    assert_eq!(first_condition("before").await.type_, "Approved");
+
+    let lag = api.gate.write().await;
+    let masters = json!({"metadata": {"name": controllers::MASTER_NAMES}, "data": {"m1": "192.0.2.1 api.example.org"}});
+    cluster.create_in::<ConfigMap>("kube-system", masters).await;
+    let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.22"}]}});
+    cluster.create::<Node>(other).await;
+    let omitted = first_condition("after").await.message;
+    assert_eq!(omitted.as_deref(), Some("api.example.org 192.0.2.22"));
+    drop(lag);
     cluster.stop().await;
 }
 

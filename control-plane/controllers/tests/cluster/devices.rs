@@ -1,7 +1,9 @@
 //! ResourceClaims from a pod's creation to its end, and eviction from tainted devices. The test stands in for the scheduler.
 
+use std::time::Duration;
+
 use api_client::devices::{FINALIZER, allocation, claim_names, consumers};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use serde_json::{Value, json};
 
@@ -108,5 +110,43 @@ async fn a_shared_claim_is_deallocated_after_its_last_pod_which_a_taint_evicts()
     has_consumers(&cluster, "other", 1).await;
     cluster.delete::<Pod>(NS, "three", None).await;
     cluster.eventually_gone::<ResourceClaim>(NS, "other").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_removal_of_a_taint_cancels_an_eviction() {
+    let cluster = Cluster::start().await;
+    let tolerations =
+        json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]);
+    let claim = json!({"metadata": {"name": "c"}, "spec": spec()});
+    cluster.create_in::<ResourceClaim>(NS, claim).await;
+    let result = json!({"request": "r", "driver": "example.com", "pool": "p", "device": "d", "tolerations": tolerations});
+    let status = json!({"status": {"allocation": {"devices": {"results": [result]}}}});
+    cluster
+        .merge_into::<ResourceClaim>(NS, "c", "status", status)
+        .await;
+    create_pod(
+        &cluster,
+        "p",
+        json!([{"name": "a", "resourceClaimName": "c"}]),
+    )
+    .await;
+    has_consumers(&cluster, "c", 1).await;
+    let pool = json!({"name": "p", "generation": 1, "resourceSliceCount": 1});
+    let devices = json!([{"name": "d", "taints": [{"key": "hot", "effect": "NoExecute"}]}]);
+    let spec = json!({"driver": "example.com", "allNodes": true, "pool": pool, "devices": devices});
+    let is_cancelled = |event: &Event| event.message.as_deref() == Some("Cancelling deletion");
+    // Nothing shows that an eviction is scheduled, so the taint comes and goes until the controller has seen both.
+    let toggling = async {
+        while !cluster.list::<Event>(NS).await.iter().any(is_cancelled) {
+            let slice = json!({"metadata": {"name": "s"}, "spec": spec});
+            cluster.create::<ResourceSlice>(slice).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            cluster.delete::<ResourceSlice>("", "s", None).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let cancelled = tokio::time::timeout(Duration::from_secs(30), toggling);
+    cancelled.await.expect("an Event");
     cluster.stop().await;
 }
