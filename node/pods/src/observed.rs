@@ -135,6 +135,8 @@ pub struct ProbeResults {
 pub struct Resize {
     /// The resources last sent to the runtime.
     pub(crate) actuated: Resources,
+    /// The containers whose last update the runtime has not confirmed.
+    pub(crate) unconfirmed: BTreeSet<String>,
     /// Why the spec's resources are not the pod's: `Deferred` or `Infeasible`.
     pub pending: Option<Waiting>,
     /// Generation of the spec whose resources are being set.

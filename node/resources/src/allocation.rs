@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -45,6 +45,9 @@ pub struct Allocation {
     /// Generation of the spec whose resources are not all set yet.
     #[serde(default)]
     pub resizing: Option<i64>,
+    /// The containers whose last update the runtime has not confirmed. They may have other resources than `actuated`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unconfirmed: BTreeSet<String>,
 }
 
 struct Entry {
@@ -98,7 +101,7 @@ impl Allocations {
             let new = Allocation {
                 allocated: defined(pod),
                 actuated: defined(pod),
-                resizing: None,
+                ..Allocation::default()
             };
             if let Err(error) = write(&directory, &new) {
                 tracing::warn!(%error, path = %directory.display(), "failed to checkpoint the pod's allocated resources");
@@ -145,7 +148,7 @@ impl Allocations {
             let allocation = Allocation {
                 allocated: own.clone(),
                 actuated: own,
-                resizing: None,
+                ..Allocation::default()
             };
             return (allocation, None);
         };
@@ -266,8 +269,8 @@ impl Allocations {
         };
         let next = Allocation {
             allocated: desired,
-            actuated: entry.allocation.actuated.clone(),
             resizing: entry.pod.metadata.generation.or(Some(0)),
+            ..entry.allocation.clone()
         };
         let saved = fits.and_then(|()| {
             write(&self.pods_dir.join(uid), &next).map_err(|e| {

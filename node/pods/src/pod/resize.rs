@@ -40,7 +40,7 @@ fn effective(own: Option<&ResourceRequirements>, pod: Option<&ResourceRequiremen
     own
 }
 
-/// What the container shall have and what it has, if they differ.
+/// The amounts that the container shall have and those that it has, if they differ or its last update may have been applied.
 fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amounts, Amounts)> {
     let desired = effective(container.resources.as_ref(), Some(&pod_level(pod)));
     let actuated = &observed.resize.actuated;
@@ -48,7 +48,8 @@ fn difference(pod: &Pod, container: &Spec, observed: &Observed) -> Option<(Amoun
     // Nothing is known of a container that nobody has changed.
     let own = actuated.get(&container.name)?;
     let has = effective(Some(own), inherited.or(actuated.get(POD_LEVEL)));
-    (desired != has).then_some((desired, has))
+    let is_unconfirmed = observed.resize.unconfirmed.contains(&container.name);
+    (desired != has || is_unconfirmed).then_some((desired, has))
 }
 
 /// Whether the pod-level resources (KEP-5419) are not those that its cgroup was last given.

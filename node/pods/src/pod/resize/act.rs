@@ -54,6 +54,7 @@ impl Worker {
         }
         self.observed.resize.pending = pending;
         self.observed.resize.actuated = allocation.actuated;
+        self.observed.resize.unconfirmed = allocation.unconfirmed;
         self.observed.resize.in_progress = allocation.resizing;
         self.complete_resize(&pod).await;
         pod
@@ -106,6 +107,7 @@ impl Worker {
                 true => a.actuated.remove(&key),
                 false => a.actuated.insert(key, inherited),
             };
+            a.unconfirmed.remove(&name);
             a.actuated.insert(name, own);
         });
     }
@@ -175,6 +177,10 @@ impl Worker {
                 .deps
                 .launcher
                 .container_resources(pod, change.container);
+            // If the response is lost and the user takes the resize back, the earlier resources must be sent again.
+            self.deps.allocations.update(uid, |a| {
+                a.unconfirmed.insert(change.container.name.clone());
+            });
             let updated = self.deps.runtime.update_container(change.id, resources);
             updated.await.map_err(ResizeError::Runtime)?;
             self.actuated(pod, change.container);
