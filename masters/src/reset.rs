@@ -141,6 +141,7 @@ pub struct Restore {
     /// Whether the snapshot was taken of a copy.
     is_of_copy: bool,
     members: Vec<Member>,
+    revision: i64,
 }
 
 impl Restore {
@@ -200,7 +201,13 @@ impl Restore {
             is_same_cluster,
             is_of_copy,
             members,
+            revision: restored.revision(),
         })
+    }
+
+    /// The revision of the snapshot.
+    pub fn revision(&self) -> i64 {
+        self.revision
     }
 
     /// Replaces the store of the master, which must be stopped.

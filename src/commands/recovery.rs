@@ -86,7 +86,6 @@ async fn prepare(
         let saved = saved.with_context(|| {
             format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`")
         })?;
-        newer::check(&bucket, &saved).await?;
         println!("Downloading {bucket}/{}.", saved.name);
         atomic_file::private_folder(&server)?;
         bucket.download(&saved.name, &downloaded).await?;
@@ -98,7 +97,9 @@ async fn prepare(
     if s3.is_given() {
         atomic_file::remove(&downloaded)?;
     }
-    prepared
+    let prepared = prepared?;
+    newer::check(master, s3, prepared.revision()).await?;
+    Ok(prepared)
 }
 
 async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {

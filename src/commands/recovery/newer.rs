@@ -1,37 +1,74 @@
-//! Tells what the restore of a snapshot from a bucket would miss.
+//! Tells what the restore of a snapshot would miss.
 
 use std::io::IsTerminal;
+use std::time::Duration;
 
-use anyhow::Result;
-use masters::backups::continuous::{Archive, windows};
-use masters::backups::{Bucket, Saved};
+use anyhow::{Context, Result};
+use masters::backups::continuous::{Window, windows};
+use tokio::time::timeout;
 
+use crate::cli::s3::S3Args;
 use crate::commands::history::confirm;
+use crate::commands::local_master::LocalMaster;
 
-/// Warns if the bucket's continuous backup is newer than the snapshot, and asks if there is a terminal.
-pub async fn check(bucket: &Bucket, snapshot: &Saved) -> Result<()> {
-    let archive = Archive::Bucket(bucket.clone());
-    let newest = match windows(&archive).await {
-        Ok(windows) => windows.last().map(|window| window.to),
+/// The storage may be lost with the cluster, which must not hold up the restore of a local file.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Warns if the continuous backup goes beyond the snapshot's `revision`, and asks if there is a terminal.
+pub async fn check(master: &LocalMaster, s3: &S3Args, revision: i64) -> Result<()> {
+    let found = match listed(master, s3).await {
+        Ok(found) => found,
         Err(error) => {
-            eprintln!(
-                "warning: cannot tell whether {archive} is newer: {}",
-                health::describe(&error)
-            );
+            eprintln!("warning: cannot tell whether a continuous backup is newer: {error:#}");
             return Ok(());
         }
     };
-    // The storage dates a snapshot in whole seconds, and after its upload.
-    let Some(newest) = newest.filter(|newest| *newest > snapshot.time) else {
+    let Some(warning) = warning(&found, revision) else {
         return Ok(());
     };
-    eprintln!(
-        "warning: the continuous backup in {archive} reaches until {newest:.0}, which is {} s later than this snapshot.\n\
-         `xebec cluster restore --to-time latest` restores those changes too.",
-        newest.duration_since(snapshot.time).as_secs() + 1
-    );
+    eprintln!("{warning}");
     if std::io::stdin().is_terminal() {
         confirm("Restore the older snapshot?")?;
     }
     Ok(())
+}
+
+/// The periods of the continuous backup that the flags or the installed service name.
+async fn listed(master: &LocalMaster, s3: &S3Args) -> Result<Vec<Window>> {
+    let Some(archive) = master.archive(None, s3)? else {
+        return Ok(Vec::new());
+    };
+    let found = timeout(TIMEOUT, windows(&archive)).await;
+    Ok(found.with_context(|| format!("{archive} does not respond"))??)
+}
+
+/// Compares revisions, because a copy of a snapshot's file has lost its time.
+fn warning(windows: &[Window], revision: i64) -> Option<String> {
+    let newest = windows.last().filter(|newest| newest.revision > revision)?;
+    Some(format!(
+        "warning: the continuous backup is newer than this snapshot: it reaches until {:.0}, with revision {} against {revision}.\n\
+         `xebec cluster restore --to-time latest` restores those changes too.",
+        newest.to, newest.revision
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_backup_with_later_changes_gives_a_warning() {
+        let time = "2027-01-31T09:30:00Z".parse().unwrap();
+        let windows = [50, 100].map(|revision| Window {
+            timeline: 1,
+            from: time,
+            to: time,
+            revision,
+            ends_at_gap: false,
+        });
+        let text = warning(&windows, 99).unwrap();
+        assert!(text.contains("until 2027-01-31T09:30:00Z"), "{text}");
+        assert_eq!(warning(&windows, 100), None);
+        assert_eq!(warning(&[], 1), None);
+    }
 }

@@ -194,6 +194,8 @@ pub struct Window {
     pub timeline: u32,
     pub from: Timestamp,
     pub to: Timestamp,
+    /// The revision at `to`.
+    pub revision: i64,
     /// Whether later segments exist, and the one that follows is missing.
     pub ends_at_gap: bool,
 }
@@ -214,6 +216,7 @@ pub async fn windows(archive: &Archive) -> Result<Vec<Window>, Error> {
             timeline: start.timeline.number,
             from: start.time,
             to: to.max(start.time),
+            revision: reached,
             ends_at_gap: segments.last().is_some_and(|last| last.upto > reached),
         });
     }
