@@ -71,6 +71,8 @@ fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
 }
 
 /// The UID and the replicas of each workload, the UID of each claim, and the number of pods that their controllers keep.
+///
+/// It includes their owners: a restored claim goes with its StatefulSet only once the controller has adopted it again.
 fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
     let list = get(kubectl, "-n shop statefulsets,persistentvolumeclaims,pods")?;
     let items = list["items"].as_array().context("no items")?;
@@ -80,6 +82,7 @@ fn workloads(kubectl: &Kubectl) -> Result<Vec<String>> {
         let details = json!([
             uid,
             object["spec"]["replicas"],
+            metadata["ownerReferences"][0]["uid"],
             metadata["deletionTimestamp"]
         ]);
         format!("{kind} {} {details}", metadata["name"])
@@ -427,5 +430,32 @@ fn a_replacement_stays_if_the_earlier_object_would_be_rejected() -> Result<()> {
     xebec(kubectl, &undo)?;
     let pod = get(kubectl, "-n shop pod/web")?;
     ensure!(pod["spec"]["containers"][0]["securityContext"]["privileged"] == true);
+    Ok(())
+}
+
+#[test]
+fn a_partial_undo_goes_on_without_a_claim_that_a_pod_holds() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    kubectl.run("create namespace shop")?;
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"},
+        "spec": {"containers": [{"name": "db", "image": "db"}], "volumes": [volume]}});
+    kubectl.run_with("-n shop create -f -", &claim.to_string())?;
+    until("the namespace takes pods", || {
+        kubectl.run_with("-n shop create -f -", &pod.to_string())
+    })?;
+    kubectl.run("-n shop create configmap settings")?;
+    let since = Timestamp::now();
+    kubectl.run(&format!(
+        "{INTERN} -n shop delete pvc/data configmap/settings --wait=false"
+    ))?;
+
+    let undo = format!("undo --since={since} --user=intern -n shop --yes --partial");
+    contains(&xebec(kubectl, &undo)?, "undone, except for 1 object")?;
+    kubectl.run("-n shop get configmap settings")?;
+    ensure!(get(kubectl, "-n shop pvc/data")?["metadata"]["deletionTimestamp"].is_string());
     Ok(())
 }
