@@ -26,7 +26,12 @@ impl AddonArgs {
     /// The manifests that the flags ask for, by name.
     pub fn manifests(&self) -> Vec<(&'static str, &'static str)> {
         match self.ingress_controller {
-            IngressController::None => Vec::new(),
+            IngressController::None => {
+                if self.gateway_api {
+                    tracing::warn!("--gateway-api has no effect with --ingress-controller none");
+                }
+                Vec::new()
+            }
             IngressController::Traefik if self.gateway_api => vec![
                 (
                     "--ingress-controller",
