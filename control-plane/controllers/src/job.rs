@@ -172,16 +172,17 @@ fn resource_version(job: &Job) -> u64 {
 #[async_trait]
 impl Controller for JobController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let outcome = self.sync(key).await;
+        // A former job's pod that cannot be written does not hold up the job that has its name now.
+        let job = self.jobs.get(key);
+        let released = self.release_orphans(key, job.as_deref()).await;
+        let outcome = self.sync(key).await.and(released);
         outcome.inspect_err(|_| self.come_back(key, LONGEST_RETRY))
     }
 }
 
 impl JobController {
     async fn sync(&self, key: &ObjectKey) -> Outcome {
-        let job = self.jobs.get(key);
-        self.release_orphans(key, job.as_deref()).await?;
-        let Some(job) = job else {
+        let Some(job) = self.jobs.get(key) else {
             self.expectations.forget(key);
             self.memory.lock().remove(key);
             return Ok(());
