@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::changes::{is_terminal, node_of};
+use crate::changes::node_of;
 use crate::cluster_events::ClusterEvents;
 use crate::framework::{Handle, Task};
 use crate::metrics::{self, Stopwatch};
@@ -136,7 +136,10 @@ impl Shared {
         state.change(|state| {
             state.forget(pod, node);
             // Somebody else may have bound it meanwhile.
-            let now = self.pods.get(&pod.key).filter(|now| !is_terminal(now));
+            let now = self
+                .pods
+                .get(&pod.key)
+                .filter(|now| !corev1_helpers::is_pod_terminal(now));
             if let Some(now) = now
                 && let Some(node) = node_of(&now)
             {

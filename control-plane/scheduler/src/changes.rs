@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use api_client::{Change, ObjectKey};
+use corev1_helpers::is_pod_terminal;
 use k8s_openapi::api::core::v1::{Node, Pod, PodResourceClaimStatus};
 use tokio::time::Instant;
 
@@ -32,12 +33,6 @@ fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
         events = events.or(ClusterEvents::NODE_ALLOCATABLE);
     }
     events
-}
-
-/// The pod has ended: it takes nothing from its node any more.
-pub fn is_terminal(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// The node to which the pod is bound.
@@ -94,7 +89,7 @@ impl Shared {
         }
         match change {
             Change::Deleted(pod) => self.pod_gone(state, pod),
-            Change::Applied { new, .. } if is_terminal(new) => self.pod_gone(state, new),
+            Change::Applied { new, .. } if is_pod_terminal(new) => self.pod_gone(state, new),
             Change::Applied { old, new } => match node_of(new) {
                 Some(node) => self.pod_assigned(state, old.as_deref(), new, node),
                 None => {

@@ -46,11 +46,6 @@ impl ResourceName {
     }
 }
 
-/// Whether it is one of those that devices on nodes add, such as `nvidia.com/gpu`.
-pub fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
-}
-
 impl Resources {
     pub fn get(&self, name: &ResourceName) -> i64 {
         match name {

@@ -57,6 +57,7 @@ mod pod_checks;
 mod pod_defaults;
 mod pod_disabled_fields;
 mod pod_disruption_budget;
+mod pod_phase;
 mod pod_warnings;
 mod priority_class;
 mod priority_level;
@@ -100,6 +101,8 @@ pub use addresses::canonical_ip_error;
 pub use expressions::{
     CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
 };
+pub use pod_phase::is_pod_terminal;
+pub use resources::is_extended_resource_name;
 pub use size_limits::check_size_limits;
 pub use strategy_options::{
     CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat,

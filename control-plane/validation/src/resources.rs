@@ -53,7 +53,7 @@ pub(super) fn is_native(name: &str) -> bool {
 }
 
 /// Whether somebody else than Kubernetes provides the resource.
-pub(super) fn is_extended(name: &str) -> bool {
+pub fn is_extended_resource_name(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with(REQUESTS)
         && qualified_name_errors(&format!("{REQUESTS}{name}")).is_empty()
@@ -83,7 +83,7 @@ pub(super) fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Error
 pub(super) fn container_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     resource_name(name, path, errors);
     let detail = if name.contains('/') {
-        if is_native(name) || is_extended(name) {
+        if is_native(name) || is_extended_resource_name(name) {
             return;
         }
         "doesn't follow extended resource name standard"
@@ -113,7 +113,9 @@ pub(super) fn resource_amount(
     if amount.sign() < 0 {
         reject("must be greater than or equal to 0");
     }
-    if (COUNTED.contains(&name) || is_extended(name)) && amount.milli_value() % 1000 != 0 {
+    if (COUNTED.contains(&name) || is_extended_resource_name(name))
+        && amount.milli_value() % 1000 != 0
+    {
         reject("must be an integer");
     }
 }

@@ -17,6 +17,16 @@ pub fn is_sidecar(container: &Container) -> bool {
     ContainerType::of_init(container.restart_policy.as_deref()) == ContainerType::Sidecar
 }
 
+/// Whether a pod in this phase has ended for good.
+pub fn is_pod_phase_terminal(phase: Option<&str>) -> bool {
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// Whether the pod's status says that it has ended for good.
+pub fn is_pod_terminal(pod: &Pod) -> bool {
+    is_pod_phase_terminal(pod.status.as_ref().and_then(|s| s.phase.as_deref()))
+}
+
 /// A [`PodView`] of a `Pod`.
 #[derive(Clone, Copy)]
 pub struct TypedPod<'a> {

@@ -4,7 +4,7 @@ pub mod ephemeral;
 
 use std::borrow::Cow;
 
-pub use corev1_helpers::is_sidecar;
+pub use corev1_helpers::{is_pod_phase_terminal, is_pod_terminal as has_ended, is_sidecar};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
@@ -192,16 +192,6 @@ pub fn grace_period_seconds(pod: &Pod) -> i64 {
         })
         .unwrap_or(30)
         .max(0)
-}
-
-/// Whether the pod is over: the API says Succeeded or Failed.
-pub fn is_terminal_phase(phase: Option<&str>) -> bool {
-    matches!(phase, Some("Succeeded" | "Failed"))
-}
-
-/// Whether the pod's status has a final phase.
-pub fn has_ended(pod: &Pod) -> bool {
-    is_terminal_phase(pod.status.as_ref().and_then(|s| s.phase.as_deref()))
 }
 
 /// A hash over those fields of a container whose change restarts it: name and image, the only ones that may change in place.

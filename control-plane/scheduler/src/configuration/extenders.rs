@@ -5,8 +5,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use api_machinery::{FieldError, FieldPath, qualified_name_errors};
+use api_machinery::{FieldError, FieldPath};
 use component_helpers::parse_duration;
+use corev1_helpers::is_extended_resource_name;
 use serde::Deserialize;
 use webhook_client::{ExtenderClient, ExtenderTls};
 
@@ -68,8 +69,7 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
         let path = list.index(at);
         let resources = path.child("managedResources");
         for (at, ManagedResource { name, .. }) in document.managed_resources.iter().enumerate() {
-            let is_extended = name.contains('/') && !name.contains("kubernetes.io/");
-            let why = match is_extended && qualified_name_errors(name).is_empty() {
+            let why = match is_extended_resource_name(name) {
                 false => "must be an extended resource such as example.com/gpu",
                 true if !managed.insert(name) => "duplicate extender managed resource name",
                 true => continue,

@@ -9,8 +9,6 @@ use component_metrics::{Kind, Page};
 use corev1_helpers::TypedPod;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::changes::is_terminal;
-
 pub fn write(page: &mut Page, pods: &[Arc<Pod>]) {
     for (name, help, field) in [
         (
@@ -25,7 +23,10 @@ pub fn write(page: &mut Page, pods: &[Arc<Pod>]) {
         ),
     ] {
         page.family(name, Kind::Gauge, help);
-        for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
+        for pod in pods
+            .iter()
+            .filter(|pod| !corev1_helpers::is_pod_terminal(pod))
+        {
             write_pod(page, name, pod, field);
         }
     }

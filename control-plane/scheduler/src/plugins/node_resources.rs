@@ -6,7 +6,6 @@ use crate::args::NodeResourcesArgs;
 use crate::framework::{Cycle, PreFilterResult, Reason, Rejection};
 use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
-use crate::resources::is_extended;
 
 /// A request of a resource other than CPU, memory and storage.
 struct Other<'a> {
@@ -33,7 +32,7 @@ pub fn filter(Cycle { pod, args, cluster }: Cycle<'_>) -> Result<PreFilterResult
 
 fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
     let group = name.split('/').next().unwrap_or_default();
-    is_extended(name)
+    corev1_helpers::is_extended_resource_name(name)
         && (args.ignored.iter().any(|n| n == name)
             || args.ignored_groups.iter().any(|g| g == group))
 }

@@ -1,6 +1,6 @@
 //! DeviceClasses: a selection of devices with a name, and configuration for it.
 
-use api_machinery::{FieldError, FieldPath, ObjectExt, qualified_name_errors};
+use api_machinery::{FieldError, FieldPath, ObjectExt};
 use serde_json::Value;
 
 use super::configuration::{CONFIGURATIONS_LIMIT, configuration};
@@ -8,6 +8,7 @@ use super::each;
 use super::selectors::selectors;
 use crate::RestStrategy;
 use crate::checks::Errors;
+use crate::resources::is_extended_resource_name;
 
 pub(crate) struct DeviceClass;
 
@@ -41,20 +42,11 @@ fn class_spec(object: &Value, with_selectors: bool, errors: &mut Errors) {
     let name = spec
         .field(&["extendedResourceName"])
         .and_then(Value::as_str);
-    if let Some(name) = name.filter(|name| !is_extended_resource(name)) {
+    if let Some(name) = name.filter(|name| !is_extended_resource_name(name)) {
         let path = path.child("extendedResourceName");
         let detail = "must be a valid extended resource name";
         errors.push(FieldError::invalid(&path, name, detail));
     }
-}
-
-/// Whether a resource is of others than Kubernetes, and can be distinguished from what quotas are named by.
-fn is_extended_resource(name: &str) -> bool {
-    const QUOTA: &str = "requests.";
-    name.contains('/')
-        && !name.contains("kubernetes.io/")
-        && !name.starts_with(QUOTA)
-        && qualified_name_errors(&format!("{QUOTA}{name}")).is_empty()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use corev1_helpers::{pod_matches_node, pod_tolerates};
+use corev1_helpers::{is_extended_resource_name, pod_matches_node, pod_tolerates};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, ResourceRequirements};
 use node_core::requirements::{amount, requested};
 use node_core::spec;
@@ -121,7 +121,7 @@ fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
     };
     let own = attributes.allocatable.get(name).copied();
     // What no node knows belongs to the cluster, and its scheduler has counted it.
-    let of_cluster = name.contains('/') && !name.contains("kubernetes.io/");
+    let of_cluster = is_extended_resource_name(name);
     own.or_else(of_object).or((!of_cluster).then_some(0))
 }
 

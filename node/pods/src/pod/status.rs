@@ -40,7 +40,7 @@ pub fn generate(
     now: Timestamp,
 ) -> PodStatus {
     let now = whole_seconds(now);
-    let ended_before = spec::is_terminal_phase(previous.phase.as_deref());
+    let ended_before = spec::is_pod_phase_terminal(previous.phase.as_deref());
     if ended_before && previous.container_statuses.is_none() && observed.containers.is_empty() {
         // Its node refused it.
         return previous.clone();
@@ -61,7 +61,7 @@ pub fn generate(
         || ((observed.terminating || observed.failure.is_some()) && !still_running);
     let phase = match phase::phase(pod, &init, &ordinary, ended) {
         // What the pod has is not free before all of it has ended.
-        phase if still_running && spec::is_terminal_phase(Some(phase)) => {
+        phase if still_running && spec::is_pod_phase_terminal(Some(phase)) => {
             previous.phase.as_deref().unwrap_or("Pending")
         }
         phase => phase,
@@ -120,7 +120,7 @@ fn normalize(status: &mut PodStatus) {
     .map(|list| list.as_deref_mut().unwrap_or_default());
     ordinary.sort_by(|a, b| a.name.cmp(&b.name));
     ephemeral.sort_by(|a, b| a.name.cmp(&b.name));
-    if spec::is_terminal_phase(status.phase.as_deref()) {
+    if spec::is_pod_phase_terminal(status.phase.as_deref()) {
         let waits = |c: &ContainerStatus| c.state.as_ref().is_some_and(|s| s.waiting.is_some());
         let is_initialized = init.last().is_none_or(|c| c.ready) || !ordinary.iter().all(waits);
         let due = init
@@ -221,7 +221,7 @@ fn container_status(
     let old = old_status(previous, name, container_type);
     let ended = observed.finished
         || observed.failure.is_some()
-        || spec::is_terminal_phase(previous.phase.as_deref());
+        || spec::is_pod_phase_terminal(previous.phase.as_deref());
     let had_ended = |o: &&ContainerStatus| o.state.as_ref().is_some_and(|s| s.terminated.is_some());
     if let Some(old) = old.filter(had_ended).filter(|_| ended && latest.is_none()) {
         // It was collected as garbage.

@@ -163,7 +163,7 @@ impl Task {
         };
         let mut known = pod.status.iter().chain([&self.written]);
         known.any(|known| {
-            spec::is_terminal_phase(known.phase.as_deref()) && known.phase != status.phase
+            spec::is_pod_phase_terminal(known.phase.as_deref()) && known.phase != status.phase
         })
     }
 

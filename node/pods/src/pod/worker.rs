@@ -244,7 +244,8 @@ impl Worker {
 
     /// Decides that the pod ends as Failed, unless it has another end already.
     pub(super) fn fail(&mut self, termination: &Termination) {
-        if self.termination.is_some() || spec::is_terminal_phase(self.last_status.phase.as_deref())
+        if self.termination.is_some()
+            || spec::is_pod_phase_terminal(self.last_status.phase.as_deref())
         {
             return;
         }
@@ -313,7 +314,7 @@ impl Worker {
             now,
         );
         self.deps.resources.add_device_health(pod, &mut status);
-        if spec::is_terminal_phase(status.phase.as_deref())
+        if spec::is_pod_phase_terminal(status.phase.as_deref())
             && self.observed.running().next().is_none()
         {
             // Whoever hears of it may send the next pod at once.
@@ -342,7 +343,7 @@ impl Worker {
     }
 
     async fn sync(&mut self, pod: &Arc<Pod>) -> Next {
-        let ended = spec::is_terminal_phase(self.last_status.phase.as_deref());
+        let ended = spec::is_pod_phase_terminal(self.last_status.phase.as_deref());
         if ended || self.observed.failure.is_some() {
             return self.finish(pod).await;
         }

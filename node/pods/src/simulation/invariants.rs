@@ -243,7 +243,7 @@ impl State {
                 "no terminal phase reverts",
             ),
             (
-                !spec::is_terminal_phase(phase) || self.is_stopped(uid),
+                !spec::is_pod_phase_terminal(phase) || self.is_stopped(uid),
                 "a pod in a terminal phase does not run",
             ),
             (

@@ -16,7 +16,7 @@ impl Collector {
         for pod in all {
             let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
             let is_active = active.iter().any(|one| spec::uid(one) == spec::uid(&pod));
-            if spec::is_terminal_phase(phase) && !is_active {
+            if spec::is_pod_phase_terminal(phase) && !is_active {
                 outcome = outcome.and(remove(&self.deps.cri, &pod).await);
             }
         }

@@ -9,6 +9,7 @@ use api_machinery::{ObjectExt, Quantity, QuantityFormat};
 use component_helpers::resource::{Options, ResourceList, pod_limits, pod_requests, quantities};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+use validation::{is_extended_resource_name, is_pod_terminal};
 
 use super::devices;
 
@@ -42,6 +43,7 @@ const MUST_BE_SET: [&str; 6] = [
     "limits.cpu",
     "limits.memory",
 ];
+const DEVICE_CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 const STORAGE_CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
 
 fn one() -> Quantity {
@@ -80,8 +82,9 @@ pub(super) fn is_extended_request(name: &str) -> bool {
     name.strip_prefix("requests.").is_some_and(is_extended)
 }
 
+/// Each DeviceClass implies an extended resource too. Upstream: `IsDRAExtendedResourceName`.
 fn is_extended(resource: &str) -> bool {
-    resource.contains('/') && !resource.contains(STORAGE_CLASS_SUFFIX)
+    is_extended_resource_name(resource) || resource.starts_with(DEVICE_CLASS_PREFIX)
 }
 
 fn is_huge_pages(name: &str) -> bool {
@@ -122,7 +125,7 @@ pub(super) fn of(
 
 /// A pod that has ended, or should have, gives back what it used.
 fn is_over(pod: &Value) -> bool {
-    if matches!(pod.text(&["status", "phase"]), "Failed" | "Succeeded") {
+    if is_pod_terminal(pod) {
         return true;
     }
     let deleted = pod

@@ -179,7 +179,7 @@ async fn remove(
 }
 
 fn pod_is_over(pod: &Value) -> bool {
-    matches!(pod.text(&["status", "phase"]), "Succeeded" | "Failed") || pod.is_being_deleted()
+    validation::is_pod_terminal(pod) || pod.is_being_deleted()
 }
 
 /// Pods that run nowhere disturb nobody.

@@ -4,15 +4,15 @@
 //! Upstream: `pkg/kubelet/cm/devicemanager/plugin/v1beta1`.
 
 use std::path::{Component, Path};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use corev1_helpers::is_extended_resource_name;
 use node_core::metrics;
 use node_runtime::cri::describe;
 use node_runtime::plugin_manager;
 use node_runtime::plugin_manager::{Handler, HandlerError, PluginInfo, Registered, socket};
 use node_volumes::KubeletDir;
-use regex::Regex;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -170,22 +170,8 @@ fn validate(resource: &str, versions: &[String]) -> Result<(), RegisterError> {
     if !versions.iter().any(|version| version == VERSION) {
         return Err(RegisterError::Version(versions.join(", ")));
     }
-    if !is_extended_resource(resource) {
+    if !is_extended_resource_name(resource) {
         return Err(RegisterError::ResourceName(resource.into()));
     }
     Ok(())
-}
-
-/// A qualified name outside `kubernetes.io` that a ResourceQuota can put `requests.` before. Any other would spoil the Node's status.
-fn is_extended_resource(name: &str) -> bool {
-    static QUALIFIED: LazyLock<Option<Regex>> = LazyLock::new(|| {
-        let label = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
-        let last = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?";
-        Regex::new(&format!(r"^{label}(\.{label})*/{last}$")).ok()
-    });
-    const MAX_DOMAIN: usize = 253 - "requests.".len();
-    QUALIFIED.as_ref().is_some_and(|form| form.is_match(name))
-        && name.find('/').is_some_and(|domain| domain <= MAX_DOMAIN)
-        && !name.contains("kubernetes.io/")
-        && !name.starts_with("requests.")
 }
