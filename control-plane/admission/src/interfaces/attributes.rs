@@ -55,6 +55,8 @@ impl GroupVersionKind {
 #[derive(Debug, Default)]
 pub struct Attributes {
     pub operation: Operation,
+    /// The verb that the request was authorized with. It tells a `patch` from an `update`.
+    pub verb: &'static str,
     pub group: String,
     /// The request's version. `object` and `old` are of it.
     pub version: String,

@@ -22,8 +22,6 @@ const CLAIMS: &str = "resourceclaims";
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 const RESULTS: [&str; 4] = ["status", "allocation", "devices", "results"];
-/// A plugin does not know by which of the two an update was asked for.
-const VERBS: [&str; 2] = ["update", "patch"];
 
 pub(super) struct DevicePermissions {
     pub(super) reader: Arc<dyn ObjectReader>,
@@ -128,13 +126,12 @@ impl DevicePermissions {
         if !changed("allocation") && !changed("reservedFor") {
             return None;
         }
-        let queries = VERBS
-            .iter()
-            .map(|verb| query(attributes, verb, "binding", "", ""));
+        let verb = attributes.verb;
+        let queries = std::iter::once(query(attributes, verb, "binding", "", ""));
         let rejection = self.may_not(&attributes.user, queries)?;
         let detail = format!(
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
-             verb=\"update\" permission: {rejection}"
+             verb=\"{verb}\" permission: {rejection}"
         );
         Some(FieldError::forbidden(
             &FieldPath::root("status.allocation"),
@@ -158,7 +155,7 @@ impl DevicePermissions {
         };
         let verbs: Vec<String> = prefixes
             .iter()
-            .flat_map(|prefix| VERBS.iter().map(move |verb| format!("{prefix}{verb}")))
+            .map(|prefix| format!("{prefix}{}", attributes.verb))
             .collect();
         let namespace = &attributes.namespace;
         let refuse = |driver: &str| {
@@ -166,13 +163,9 @@ impl DevicePermissions {
                 .iter()
                 .map(|verb| query(attributes, verb, "driver", namespace, driver));
             let rejection = self.may_not(user, queries)?;
-            let versioned: Vec<String> = prefixes
-                .iter()
-                .map(|prefix| format!("{prefix}update"))
-                .collect();
             let detail = format!(
                 "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {rejection}",
-                versioned.join(" ")
+                verbs.join(" ")
             );
             Some(FieldError::forbidden(
                 &FieldPath::root("status.devices"),
@@ -267,6 +260,7 @@ mod tests {
         };
         let attributes = Attributes {
             operation,
+            verb: "update",
             group: GROUP.into(),
             version: "v1".into(),
             resource: resource.into(),
@@ -348,10 +342,14 @@ mod tests {
         ask(status(none(), none())).await.expect("changes nothing");
         ask(reserved.clone()).await.expect_err("does not bind");
         ask(reported.clone()).await.expect_err("is no driver");
+        allow(&objects, "resourceclaims/binding", "patch");
+        ask(reserved.clone()).await.expect_err("may only patch");
         allow(&objects, "resourceclaims/binding", "update");
         ask(reserved).await.expect("binds");
         ask(reported.clone()).await.expect_err("is no driver");
         allow(&objects, "resourceclaims/driver", "arbitrary-node:patch");
+        ask(reported.clone()).await.expect_err("may only patch");
+        allow(&objects, "resourceclaims/driver", "arbitrary-node:update");
         ask(reported).await.expect("is a driver");
     }
 }

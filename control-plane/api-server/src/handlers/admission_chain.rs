@@ -31,6 +31,7 @@ pub(crate) fn attributes(
     };
     Attributes {
         operation,
+        verb: cx.info.verb,
         group: resource.kind.group.to_string(),
         version: resource.version.clone(),
         kind: body_kind(resource, &cx.info.subresource),
