@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Runs the same scenarios on upstream's kubelet and on Xebec's agent, and fails on each difference that the manual does not list.
 
+A run of all scenarios also fails on a listed difference that no longer occurs.
+
 It needs root, and uses the first containerd on the PATH. The kubelet's results are kept, and used again by later runs.
 Both nodes race with their containers, so a scenario that differs is run again on both. It passes when one run of the agent
 equals one run of the kubelet.
@@ -16,7 +18,7 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-from differences import EXPECTED, is_expected
+from differences import EXPECTED, is_expected, no_longer_occurring
 from observe import Facts
 from scenarios import SCENARIOS
 
@@ -64,10 +66,13 @@ class Suite:
         """The newest first."""
         return [json.loads(file.read_text()) for file in sorted(self.folder.glob(f"{side}/*/{name}.json"), reverse=True)]
 
+    def compared(self, name: str) -> list[list[str]]:
+        """The differences between each run of the agent and each run of the kubelet."""
+        return [differences(theirs, ours) for ours in self.results("agent", name) for theirs in self.results("kubelet", name)]
+
     def unexpected(self, name: str) -> list[str]:
         """The differences of the two runs that are most alike."""
-        pairs = [(theirs, ours) for ours in self.results("agent", name) for theirs in self.results("kubelet", name)]
-        lists = [[line for line in differences(*pair) if not is_expected(name, line)] for pair in pairs]
+        lists = [[line for line in lines if not is_expected(name, line)] for lines in self.compared(name)]
         return min(lists, key=len, default=["no result"])
 
 
@@ -110,9 +115,13 @@ def main() -> None:
         suite.record("agent", list(filter(suite.unexpected, names)))
     failed = {name: lines for name in names if (lines := suite.unexpected(name))}
     report(failed)
+    observed = [(name, line) for name in chosen for lines in suite.compared(name) for line in lines]
+    stale = no_longer_occurring(observed) if len(chosen) == len(SCENARIOS) else []
+    for subject in stale:
+        print(f"error: this no longer differs; remove it from differences.py and from the manual: {subject}")
     repeated = sum(len(suite.results("agent", name)) > 1 for name in chosen)
     print(f"==> {len(failed)} of {len(chosen)} scenarios differ, and {repeated} ran more than once on the agent; see {suite.folder}")
-    sys.exit(bool(failed))
+    sys.exit(bool(failed or stale))
 
 
 if __name__ == "__main__":

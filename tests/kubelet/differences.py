@@ -18,6 +18,7 @@ class Expected:
 LAST_STATE = "A container's `lastState`"
 FORCED = "A pod that is deleted by force while its node is stopped"
 UNSTARTED = "A pod that is deleted before its containers have started"
+EVICTED = "A pod that is evicted, shut down or past its deadline"
 EXPECTED = [
     Expected(LAST_STATE, "", r"^end container.\w+.lastState.*: None =>"),
     Expected(LAST_STATE, "sandbox-dies|all-die|init-fails-once", r" container.(init|sidecar).lastState.*: None =>"),
@@ -28,13 +29,19 @@ EXPECTED = [
     Expected("A pod that ends while its node is stopped", "unseen", r" status.podIP.*: None =>"),
     Expected(UNSTARTED, "rests", r"^end condition.*ContainersNotReady.* => 'False PodFailed'"),
     Expected(UNSTARTED, "init-hangs", r"^end container.main.state"),
-    Expected("An evicted pod whose containers exit with 0", "overflows", r"PodCompleted' =>|=> '(Failed|Evicted|Usage of EmptyDir)"),
-    Expected("A `subPath` that cannot be mounted", "subpath-escapes", r"waiting.message: .* => 'failed to prepare subPath"),
-    Expected("`volume-subpaths` of a claim", "pv-subpath", r"^(start|later) host.mount/volume-subpaths/"),
+    Expected(EVICTED, "overflows", r"PodCompleted' =>|=> '(Failed|Evicted|Usage of EmptyDir)"),
 ]
+# The kubelet shows these only when it loses a race, so a run need not observe them.
+RACES = {EVICTED}
 # What Kubernetes 1.36 reports, and a kubelet of 1.34 does not yet.
 NEWER = re.compile(r" (status\.resources|status\.allocatedResources|event\.ResizeStarted)\..*: None =>")
 
 
 def is_expected(scenario: str, line: str) -> bool:
     return bool(NEWER.search(line)) or any(one.covers(scenario, line) for one in EXPECTED)
+
+
+def no_longer_occurring(observed: list[tuple[str, str]]) -> list[str]:
+    """The listed subjects that explain none of the observed differences, each of which is a scenario and a line."""
+    seen = {one.subject for one in EXPECTED if any(one.covers(*difference) for difference in observed)}
+    return sorted({one.subject for one in EXPECTED} - seen - RACES)

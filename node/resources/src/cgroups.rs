@@ -195,18 +195,14 @@ impl Cgroups {
     /// Prepares the pod's cgroup for a new sandbox.
     ///
     /// # Errors
-    /// If that fails for a pod with limits of its own, which nothing else would enforce. The runtime enforces those of containers.
+    /// If the cgroup cannot be created or limited. The pod must not start then: nothing else enforces its limits as a whole.
     pub async fn create_pod(&self, pod: &Pod) -> Result<(), CgroupError> {
         let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
         let started = Instant::now();
         self.remove(&cgroup, self.driver.other()).await;
         let outcome = self.set(pod, self.driver, pod_resources(pod)).await;
         DURATIONS.with(["create"]).observe_since(started);
-        let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
-        match resources.and_then(|resources| resources.limits.as_ref()) {
-            Some(limits) if !limits.is_empty() => outcome,
-            _ => Ok(()),
-        }
+        outcome
     }
 
     /// Sets what the pod as a whole may use.

@@ -86,12 +86,15 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let (pod, volume) = (request.pod, request.volume);
     let claim = spec::claim_name(pod, volume);
     let claim = claim.and_then(|name| request.sources.claims.get(&name).cloned());
+    let bound = claim.as_ref().and_then(|claim| claim.spec.as_ref());
+    let persistent_volume = bound.and_then(|spec| spec.volume_name.clone());
     let record = claims.records.get(spec::uid(pod), &volume.name);
     let mut ready = match record.filter(|record| record.volume_data.published) {
         Some(record) => claims.reconcile(pod, volume, claim, record).await,
         None => claims.mount_volume(pod, volume, claim).await?,
     };
     ready.read_only |= claims_read_only(volume);
+    ready.persistent_volume = persistent_volume;
     Ok(ready)
 }
 
@@ -132,8 +135,8 @@ impl Claims {
             }
         };
         let policy = self.policy(&to_mount.source).await?;
-        if to_mount.claim.is_none() && to_mount.source.is_plugin {
-            let allowed = policy.allows_ephemeral(&to_mount.source.driver);
+        if to_mount.source.is_plugin && !to_mount.block {
+            let allowed = policy.allows(&to_mount.source.driver, to_mount.claim.is_none());
             let step = "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode";
             allowed
                 .map_err(|why| to_mount.failed("MountVolume.SetUp", format!("{step}: {why}")))?;
@@ -252,6 +255,7 @@ impl Claims {
                 .records
                 .paths
                 .target(spec::uid(pod), &record.volume_data),
+            persistent_volume: None,
             is_device: record.volume_data.block,
             read_only: record.volume_data.read_only,
             keeps_labels: record.volume_data.read_only || record.volume_data.driver == NFS,

@@ -13,6 +13,7 @@ use node_core::{fieldref, spec};
 
 use super::atomic::{File, Files};
 use super::{Failure, OperationError, Ready, Tokens, atomic, blocking, ownership, tmpfs};
+use crate::empty_dir::tmpfs_size;
 use crate::request::Request;
 
 /// Permission bits of a volume's files unless the pod says otherwise.
@@ -53,13 +54,14 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let group = spec::security_context(pod).and_then(|c| c.fs_group);
     // What is secret never reaches a disk.
     let in_memory = volume.config_map.is_none();
+    let size = tmpfs_size(pod, 0, node.memory_bytes);
     let path = request.directory();
     let at = path.clone();
     blocking(move || {
         let is_new = !at.exists();
         std::fs::create_dir_all(&at)?;
         if in_memory {
-            tmpfs::mount(&at, None)?;
+            tmpfs::mount(&at, size)?;
         } else if is_new {
             ownership::open_to_all(&at)?;
         }

@@ -35,13 +35,21 @@ fn medium(
         "" => Ok(Medium::Disk),
         "Memory" => {
             let own = source.size_limit.as_ref().map_or(0, quantity::value);
-            let limits = [own, pod_resources(pod).memory_limit, node_memory_bytes];
-            let least = limits.into_iter().filter(|bytes| *bytes > 0).min();
-            Ok(Medium::Memory(least))
+            Ok(Medium::Memory(tmpfs_size(pod, own, node_memory_bytes)))
         }
         medium if medium.starts_with(HUGE_PAGES) => page_size(pod, medium).map(Medium::HugePages),
         other => Err(OperationError::UnknownMedium(other.into())),
     }
+}
+
+/// The least of the volume's own limit, the pod's memory limit and the node's memory. Each is 0 if there is none.
+pub(super) fn tmpfs_size(pod: &Pod, own_bytes: i64, node_memory_bytes: i64) -> Option<i64> {
+    let limits = [
+        own_bytes,
+        pod_resources(pod).memory_limit,
+        node_memory_bytes,
+    ];
+    limits.into_iter().filter(|bytes| *bytes > 0).min()
 }
 
 /// Bytes of a page: the medium's, or those that the pod asks for, if it asks for one size only.

@@ -82,6 +82,8 @@ const FAILED_MOUNT: &str = "FailedMount";
 struct Ready {
     /// Where it is on the node.
     path: PathBuf,
+    /// The name of the PersistentVolume, if the volume is a claim.
+    persistent_volume: Option<String>,
     is_device: bool,
     read_only: bool,
     /// Whether the runtime must leave the SELinux labels of its files alone.
@@ -97,6 +99,8 @@ struct Ready {
 pub struct Mounted {
     /// Where each volume is on the node.
     pub paths: BTreeMap<String, PathBuf>,
+    /// The name of the PersistentVolume of each volume that is a claim.
+    pub persistent_volumes: BTreeMap<String, String>,
     /// Those that are devices, and no directories or files.
     pub devices: BTreeSet<String>,
     /// Those that no container may write to.
@@ -240,6 +244,9 @@ impl Volumes {
             }
             if ready.keeps_labels {
                 mounted.keep_labels.insert(name.clone());
+            }
+            if let Some(persistent) = ready.persistent_volume {
+                mounted.persistent_volumes.insert(name.clone(), persistent);
             }
             mounted.groups.extend(ready.group);
             mounted.paths.insert(name, ready.path);

@@ -132,10 +132,16 @@ fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result
         return Ok(());
     }
     let disk = text(disk)?;
+    let is_read_only = flags.iter().any(|flag| flag == "ro");
     if is_empty(disk)? {
+        if is_read_only {
+            return Err(Status::failed_precondition(format!(
+                "cannot mount unformatted disk {disk} as we are manipulating it in read-only mode"
+            )));
+        }
         let fs_type = Some(fs_type).filter(|name| !name.is_empty());
         format(disk, fs_type.unwrap_or(DEFAULT_FS_TYPE))?;
-    } else if !flags.iter().any(|flag| flag == "ro") {
+    } else if !is_read_only {
         repair(disk)?;
     }
     let mut arguments = vec![disk, text(staging)?];

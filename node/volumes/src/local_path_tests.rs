@@ -95,6 +95,17 @@ async fn a_disk_is_formatted_once() {
     }
 }
 
+#[tokio::test]
+async fn a_read_only_disk_is_not_formatted() {
+    let Some(disk) = Disk::new() else { return };
+    let mut volume = volume(&disk.device, mounted());
+    volume.add_flag("ro".into());
+    let staging = target(disk.directory.path()).staging.expect("a path");
+    let rejected = LocalPath.stage(&volume, &staging).await.expect_err("empty");
+    assert!(rejected.message().starts_with("cannot mount unformatted"));
+    assert!(is_empty(disk.device.to_str().expect("text")).expect("readable"));
+}
+
 /// With xfs, which needs no further capability to grow while it is mounted.
 #[tokio::test]
 async fn a_file_system_follows_its_disk() {

@@ -28,7 +28,7 @@ pub enum MountError {
     },
     #[error("make the mount of {} shared: {source}", path.display())]
     Share { path: PathBuf, source: Cause },
-    #[error("failed to prepare subPath for volumeMount \"{subpath}\": {source}")]
+    #[error("bind the subPath \"{subpath}\": {source}")]
     SubPath { subpath: String, source: Cause },
     #[error("snapshots of type {0} cannot be mounted")]
     SnapshotType(String),

@@ -116,6 +116,7 @@ impl Builder<'_> {
         }
         if planned.is_unavailable() {
             self.unavailable(service, port);
+            self.guard_unavailable(planned);
             return;
         }
         for local in &endpoints.local {
@@ -163,6 +164,16 @@ impl Builder<'_> {
             self.dispatch("no-endpoint-ips", addresses, port, "");
         }
         self.dispatch_node_port("no-endpoint-node-ports", port, "");
+    }
+
+    /// A client outside `loadBalancerSourceRanges` gets no response, also while the others are refused.
+    fn guard_unavailable(&mut self, planned: &PlannedPort) {
+        let PlannedPort { service, port, .. } = planned;
+        let ranges = planned.source_ranges();
+        if !ranges.is_empty() && !service.load_balancer_ips.is_empty() {
+            let guarded = self.guard(&Names::new(service, port), &ranges, "accept");
+            self.dispatch("service-ips", &service.load_balancer_ips, port, &guarded);
+        }
     }
 
     /// Puts a port at addresses into a set or map.

@@ -39,6 +39,12 @@ pub(crate) enum VolumeMountError {
     AbsoluteSubPath(String),
     #[error("unable to provision SubPath `{0}`: must not contain '..'")]
     SubPathBacksteps(String),
+    #[error("failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\"")]
+    SubPath { volume: String, container: String },
+    #[error(
+        "failed to create subPath directory for volumeMount \"{volume}\" of container \"{container}\""
+    )]
+    SubPathDirectory { volume: String, container: String },
     #[error("the runtime cannot mount the subPath \"{subpath}\" of the image volume \"{volume}\"")]
     ImageSubPath { subpath: String, volume: String },
     #[error("unable to create nested volume mountpoints in \"{volume}\": {source}")]
@@ -48,7 +54,7 @@ pub(crate) enum VolumeMountError {
     },
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(#[from] RecursiveReadOnlyError),
-    /// Binding a subPath or setting mount propagation failed.
+    /// Setting mount propagation failed.
     #[error(transparent)]
     Volume(#[from] node_core::mounts::MountError),
     #[error("failed to write {}: {source}", path.display())]

@@ -169,12 +169,7 @@ impl Mounts<'_> {
         }
         .clone();
         if let Some(subpath) = subpath {
-            let bind_dir = self
-                .pod_dir
-                .join("volume-subpaths")
-                .join(&mount.name)
-                .join(&self.container.name);
-            path = bind_subpath(&path, &subpath, &bind_dir.join(index.to_string()))?;
+            path = self.bind_subpath(index, &mount.name, &path, &subpath)?;
         }
         let propagation = match mount.mount_propagation.as_deref() {
             Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
@@ -206,6 +201,34 @@ impl Mounts<'_> {
                 && !self.mounted.keep_labels.contains(&mount.name),
             propagation: propagation.into(),
             ..Default::default()
+        })
+    }
+
+    /// As in the kubelet, the directory of a claim's subPaths is named after its PersistentVolume.
+    fn subpath_target(&self, index: usize, volume: &str) -> PathBuf {
+        let persistent = self.mounted.persistent_volumes.get(volume);
+        let name = persistent.map_or(volume, String::as_str);
+        let container = &self.container.name;
+        let below = format!("volume-subpaths/{name}/{container}/{index}");
+        self.pod_dir.join(below)
+    }
+
+    /// Only the node's log has the cause of a failure, because it could tell the pod's owner about the host's files.
+    fn bind_subpath(
+        &self,
+        index: usize,
+        volume: &str,
+        path: &Path,
+        subpath: &str,
+    ) -> Result<PathBuf, VolumeMountError> {
+        bind_subpath(path, subpath, &self.subpath_target(index, volume)).map_err(|error| {
+            let (pod, container) = (spec::format_pod(self.pod), self.container.name.clone());
+            tracing::warn!(%error, pod, container, volume, "failed to prepare a subPath");
+            let volume = volume.into();
+            match path.join(subpath).exists() {
+                true => VolumeMountError::SubPath { volume, container },
+                false => VolumeMountError::SubPathDirectory { volume, container },
+            }
         })
     }
 
@@ -329,5 +352,46 @@ mod tests {
             true,
             Err("read-only"),
         );
+    }
+
+    #[test]
+    fn subpaths_have_the_kubelets_directories_and_message() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mounts = Mounts {
+            pod: &Pod::default(),
+            container: &Container {
+                name: "app".into(),
+                ..Default::default()
+            },
+            pod_dir: directory.path().into(),
+            mounted: &Mounted {
+                persistent_volumes: [("data".to_owned(), "pv-1".to_owned())].into(),
+                ..Default::default()
+            },
+            images: &Images::new(),
+            environment: &[],
+            pod_ips: &[],
+            cluster_domain: "",
+            restart_count: 0,
+            recursive_read_only: false,
+            users: &cri::UserNamespace::default(),
+        };
+        for (volume, below) in [("data", "pv-1/app/2"), ("config", "config/app/2")] {
+            let expected = directory.path().join("volume-subpaths").join(below);
+            assert_eq!(mounts.subpath_target(2, volume), expected);
+        }
+        let volume = directory.path().join("volume");
+        std::fs::create_dir(&volume).expect("a directory");
+        std::os::unix::fs::symlink(directory.path(), volume.join("out")).expect("a link");
+        for (subpath, step) in [
+            ("out", "prepare subPath"),
+            ("out/new", "create subPath directory"),
+        ] {
+            let failed = mounts.bind_subpath(0, "data", &volume, subpath);
+            assert_eq!(
+                failed.expect_err("it leaves the volume").to_string(),
+                format!("failed to {step} for volumeMount \"data\" of container \"app\"")
+            );
+        }
     }
 }

@@ -98,6 +98,10 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
     if observed.containers.is_empty() {
         return true;
     }
+    // A new sandbox would run the init containers a second time.
+    if spec::restart_policy(pod) == "Never" && !observed.sandboxes.is_empty() {
+        return false;
+    }
     let any = spec::containers(pod)
         .iter()
         .any(|c| match observed.latest(&c.name) {

@@ -128,6 +128,22 @@ fn sandbox_first() {
 }
 
 #[test]
+fn a_pod_that_never_restarts_gets_no_second_sandbox_once_it_has_a_container() {
+    for (policy, containers, expect) in [
+        ("Never", &[][..], "stop s; sandbox 1"),
+        ("Never", &["i created"][..], "finish"),
+        ("Never", &["i 0"][..], "finish"),
+        ("OnFailure", &["i 0"][..], "stop s; sandbox 1"),
+    ] {
+        let spec = json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
+        let mut lost = observed(containers);
+        lost.sandboxes[0].ready = false;
+        let steps = text(&decide(&pod(spec), &lost, at(1)));
+        assert_eq!(steps, expect, "{policy} {containers:?}");
+    }
+}
+
+#[test]
 fn restart_policies() {
     let spec = |policy: &str| json!({"restartPolicy": policy, "containers": [{"name": "a"}]});
     check(spec("Always"), &[], "start a 0");

@@ -15,6 +15,7 @@ struct StateCounts {
     stopped_for_good: u32,
     succeeded: u32,
     pending_init: u32,
+    running_init: bool,
     failed_init: bool,
 }
 
@@ -46,6 +47,7 @@ impl StateCounts {
                 self.count_sidecar(status);
                 continue;
             }
+            self.running_init |= is_running(status);
             let (now, last) = exit_codes(status);
             match (now, last) {
                 (Some(0), _) => {}
@@ -118,7 +120,7 @@ pub(crate) fn phase(
             "Failed"
         };
     }
-    if (tally.pending_init > 0 && !begun) || tally.waiting > 0 {
+    if tally.running_init || (tally.pending_init > 0 && !begun) || tally.waiting > 0 {
         return "Pending";
     }
     if tally.running > 0 && tally.unknown == 0 {

@@ -352,6 +352,19 @@ fn a_killed_pod_fails_once_it_has_stopped_and_keeps_its_status_without_its_conta
 }
 
 #[test]
+fn a_pod_is_pending_while_an_init_container_runs_again() {
+    let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
+    for (state, phase) in [(State::Running, "Pending"), (State::Exited, "Running")] {
+        let seen = observed(vec![
+            container("i", state, 0),
+            container("a", State::Exited, 255),
+        ]);
+        let status = status_of(spec.clone(), &seen, &PodStatus::default());
+        assert_eq!(status.phase.as_deref(), Some(phase));
+    }
+}
+
+#[test]
 fn a_restart_of_all_containers_is_no_end() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [
         {"name": "a", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});

@@ -116,17 +116,11 @@ async fn limits_can_be_turned_off() {
 }
 
 #[tokio::test]
-async fn a_pod_whose_own_limits_cannot_be_set_gets_no_sandbox() {
+async fn a_pod_whose_cgroup_cannot_be_created_gets_no_sandbox() {
     let node = Node::new(true, &KubeletConfig::default());
     let kubepods = node.cgroups.directory("memory", "/kubepods");
     std::fs::write(kubepods, "a file in place of the directory").unwrap();
-    let limits = json!({"limits": {"memory": "64Mi"}});
-    let mut pod = Pod::clone(&pod("a", limits.clone()));
-    assert!(
-        node.cgroups.create_pod(&pod).await.is_ok(),
-        "the runtime limits containers"
-    );
-    pod.spec.as_mut().unwrap().resources = serde_json::from_value(limits).unwrap();
+    let pod = pod("a", json!({}));
     assert!(node.cgroups.create_pod(&pod).await.is_err());
 }
 

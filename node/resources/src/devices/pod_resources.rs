@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_core::pod_set::PodSet;
 use node_core::{metrics, spec};
 use node_runtime::plugin_manager::socket;
+use parking_lot::Mutex;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use xebec_proto::podresources as pb;
@@ -21,21 +23,53 @@ use crate::devices::Dependencies;
 
 const SOCKET: &str = "kubelet.sock";
 
+/// The kubelet's rate limit: 100 requests a second, and 10 at once.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
+const BURST: u32 = 10;
+
 struct Lister {
     deps: Arc<Dependencies>,
     pods: Arc<dyn PodSet>,
+    rate_limit: RateLimit,
+}
+
+/// A token bucket, kept as the time at which it is full again.
+struct RateLimit(Mutex<Instant>);
+
+impl RateLimit {
+    fn allows(&self, now: Instant) -> bool {
+        let mut full_at = self.0.lock();
+        let next = now.max(*full_at) + REQUEST_INTERVAL;
+        let is_allowed = next <= now + REQUEST_INTERVAL * BURST;
+        if is_allowed {
+            *full_at = next;
+        }
+        is_allowed
+    }
 }
 
 /// Returns if the socket fails or is removed.
 pub(super) async fn serve(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) {
     let path = deps.volumes.kubelet_dir().pod_resources().join(SOCKET);
-    let routes = Routes::new(PodResourcesListerServer::new(Lister { deps, pods }));
+    let routes = Routes::new(PodResourcesListerServer::new(Lister {
+        deps,
+        pods,
+        rate_limit: RateLimit(Mutex::new(Instant::now())),
+    }));
     if let Err(error) = socket::serve(&path, routes).await {
         tracing::warn!(%error, path = %path.display(), "failed to serve the pod-resources socket");
     }
 }
 
 impl Lister {
+    fn admit(&self) -> Result<(), Status> {
+        if !self.rate_limit.allows(Instant::now()) {
+            return Err(Status::resource_exhausted("rejected by rate limit"));
+        }
+        metrics::devices::pod_resources_requested();
+        Ok(())
+    }
+
     /// Init containers that end are left out: their devices go to the others.
     fn pod(&self, pod: &Pod) -> pb::PodResources {
         let init = spec::init_containers(pod).iter();
@@ -111,7 +145,7 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        metrics::devices::pod_resources_requested();
+        self.admit()?;
         let pod_resources = self.pods.active().iter().map(|p| self.pod(p)).collect();
         Ok(Response::new(pb::ListPodResourcesResponse {
             pod_resources,
@@ -122,7 +156,7 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<pb::AllocatableResourcesRequest>,
     ) -> Result<Response<pb::AllocatableResourcesResponse>, Status> {
-        metrics::devices::pod_resources_requested();
+        self.admit()?;
         Ok(Response::new(pb::AllocatableResourcesResponse {
             devices: self.devices(self.deps.devices.plugins.allocatable()),
             cpu_ids: self.deps.allocations.cpu_manager.allocatable_cpus(),
@@ -134,7 +168,7 @@ impl PodResourcesLister for Lister {
         &self,
         request: Request<pb::GetPodResourcesRequest>,
     ) -> Result<Response<pb::GetPodResourcesResponse>, Status> {
-        metrics::devices::pod_resources_requested();
+        self.admit()?;
         let (name, namespace) = (
             &request.get_ref().pod_name,
             &request.get_ref().pod_namespace,
@@ -145,5 +179,21 @@ impl PodResourcesLister for Lister {
         };
         let pod_resources = Some(self.pod(&pod));
         Ok(Response::new(pb::GetPodResourcesResponse { pod_resources }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_beyond_the_burst_are_rejected_until_time_has_passed() {
+        let start = Instant::now();
+        let limit = RateLimit(Mutex::new(start));
+        let allowed = [0, 5, 30, 60_000].map(|millis| {
+            let now = start + Duration::from_millis(millis);
+            (0..50).filter(|_| limit.allows(now)).count()
+        });
+        assert_eq!(allowed, [10, 0, 3, 10]);
     }
 }

@@ -102,12 +102,22 @@ fn matches(glob: &str, text: &str) -> bool {
     }
 }
 
+/// A pull Secret whose content is not a configuration of Docker.
+#[derive(Debug, thiserror::Error)]
+#[error("the image pull secret {0} does not hold a valid Docker configuration")]
+pub(crate) struct InvalidSecret(String);
+
 /// All credentials that the secrets hold for the image, the most specific first.
 pub(crate) fn credentials<'a>(
     image: &str,
     secrets: impl Iterator<Item = &'a Secret>,
-) -> Vec<Credential> {
-    matching(image, secrets.filter_map(of_secret).flatten().collect())
+) -> Result<Vec<Credential>, InvalidSecret> {
+    let mut all = Vec::new();
+    for secret in secrets {
+        let invalid = || InvalidSecret(secret.metadata.name.clone().unwrap_or_default());
+        all.extend(of_secret(secret).ok_or_else(invalid)?);
+    }
+    Ok(matching(image, all))
 }
 
 /// Those of `all`, which are by their keys, that are good for the image, the most specific first.
@@ -128,16 +138,21 @@ pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<C
     of_default.map(|(_, credential)| credential).collect()
 }
 
+/// None if the content is invalid. A Secret that has none of Docker's types holds no credentials.
 fn of_secret(secret: &Secret) -> Option<Vec<(String, Credential)>> {
-    let data = secret.data.as_ref()?;
-    let modern = data
-        .get(".dockerconfigjson")
-        .and_then(|d| serde_json::from_slice::<Value>(&d.0).ok());
-    let list = match modern {
-        Some(config) => config.get("auths")?.clone(),
-        None => serde_json::from_slice(&data.get(".dockercfg")?.0).ok()?,
+    let (key, has_auths) = match secret.type_.as_deref() {
+        Some("kubernetes.io/dockerconfigjson") => (".dockerconfigjson", true),
+        Some("kubernetes.io/dockercfg") => (".dockercfg", false),
+        _ => return Some(Vec::new()),
     };
-    entries(&list, secret.metadata.uid.as_deref().unwrap_or_default())
+    let Some(content) = secret.data.as_ref().and_then(|data| data.get(key)) else {
+        return Some(Vec::new());
+    };
+    let config: Value = serde_json::from_slice(&content.0).ok()?;
+    match if has_auths { &config["auths"] } else { &config } {
+        Value::Null => Some(Vec::new()),
+        list => entries(list, secret.metadata.uid.as_deref().unwrap_or_default()),
+    }
 }
 
 /// The credentials in the `auths` of a `config.json`, by their keys.
@@ -190,18 +205,46 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn secret(type_: &str, key: &str, config: &Value) -> Secret {
+        let content = base64::prelude::BASE64_STANDARD.encode(config.to_string());
+        serde_json::from_value(json!({"type": type_, "data": {key: content}})).expect("a Secret")
+    }
+
+    #[test]
+    fn only_dockers_types_hold_credentials_and_invalid_content_is_an_error() {
+        let (modern, legacy) = ("kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg");
+        let list = json!({"r.example": {"username": "me", "password": "p"}});
+        for (type_, key, config, count) in [
+            (modern, ".dockerconfigjson", json!({"auths": list}), Some(1)),
+            (legacy, ".dockercfg", list.clone(), Some(1)),
+            (
+                "Opaque",
+                ".dockerconfigjson",
+                json!({"auths": list}),
+                Some(0),
+            ),
+            (modern, ".dockerconfigjson", json!({}), Some(0)),
+            (modern, ".dockerconfigjson", json!({"auths": []}), None),
+        ] {
+            let secret = secret(type_, key, &config);
+            let found = credentials("r.example/a", std::iter::once(&secret));
+            assert_eq!(found.ok().map(|all| all.len()), count, "{type_} {config}");
+        }
+    }
+
     #[test]
     fn by_host_and_path() {
         let entry = |user: &str| json!({"auth": base64::prelude::BASE64_STANDARD.encode(format!("{user}:p"))});
         let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
             "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
             "*.wild.example": entry("wild"), "r?.wild.example/x": {"username": "x", "password": "p"}}});
-        let secret: Secret = serde_json::from_value(
-            json!({"data": {".dockerconfigjson": base64::prelude::BASE64_STANDARD.encode(config.to_string())}}),
-        )
-        .expect("a secret");
+        let secret = secret(
+            "kubernetes.io/dockerconfigjson",
+            ".dockerconfigjson",
+            &config,
+        );
         let check = |image: &str, expect: &[&str]| {
-            let found = credentials(image, std::iter::once(&secret));
+            let found = credentials(image, std::iter::once(&secret)).expect("valid");
             let users: Vec<&str> = found.iter().map(|c| c.auth.username.as_str()).collect();
             assert_eq!(users, expect, "{image}");
         };

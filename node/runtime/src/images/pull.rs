@@ -20,7 +20,7 @@ use node_core::waiting::Waiting;
 
 use crate::cri::{Cri, describe};
 use crate::images::keyring;
-use crate::images::keyring::Credential;
+use crate::images::keyring::{Credential, InvalidSecret};
 use crate::images::node_credentials::NodeCredentials;
 pub use limits::PullLimits;
 pub use records::PullRecords;
@@ -44,6 +44,32 @@ enum PullFailure {
     /// One error for each credential that was tried.
     #[error("{}", aggregate(.0))]
     Attempts(Vec<AttemptError>),
+}
+
+/// The reasons that CRI lets a runtime put at the start of its message, each with the kubelet's explanation.
+const RUNTIME_REASONS: [(&str, &str); 2] = [
+    ("RegistryUnavailable", "the registry is unavailable"),
+    (
+        "SignatureValidationFailed",
+        "the signature validation failed",
+    ),
+];
+
+impl PullFailure {
+    /// The container's waiting state. Upstream: `evalCRIPullErr`.
+    fn waiting(&self, image: &str) -> Waiting {
+        if let PullFailure::Attempts(attempts) = self
+            && let Some(AttemptError::Runtime(status)) = attempts.first()
+        {
+            for (reason, cause) in RUNTIME_REASONS {
+                if let Some(rest) = status.message().strip_prefix(reason) {
+                    let message = format!("image pull failed for {image} because {cause}{rest}");
+                    return waiting(reason, message);
+                }
+            }
+        }
+        waiting("ErrImagePull", self.to_string())
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +158,8 @@ impl Pull<'_> {
         let policy = self.image_request.policy();
         let credentials = self.credentials(image);
         let is_allowed = |found: &cri::Image| {
-            !self.verifies_credentials || self.records.allows(image, found, &credentials)
+            let valid = credentials.as_deref().unwrap_or_default();
+            !self.verifies_credentials || self.records.allows(image, found, valid)
         };
         let usable = present.filter(|found| policy != "Always" && is_allowed(found));
         match usable {
@@ -154,12 +181,18 @@ impl Pull<'_> {
                     retry_at: None,
                 })
             }
-            None => self.pull(image, &credentials, backoff).await,
+            None => match credentials {
+                Ok(credentials) => self.pull(image, &credentials, backoff).await,
+                Err(invalid) => Err(PullError {
+                    waiting: waiting("ErrImagePull", invalid.to_string()),
+                    retry_at: None,
+                }),
+            },
         }
     }
 
     /// What the pod may show to the image's registry. An Event names its pull Secrets that are missing.
-    fn credentials(&self, image: &str) -> Vec<Credential> {
+    fn credentials(&self, image: &str) -> Result<Vec<Credential>, InvalidSecret> {
         let pull_secrets = self
             .pod
             .spec
@@ -197,7 +230,7 @@ impl Pull<'_> {
         {
             let message = format!("Back-off pulling image \"{image}\"");
             self.recorder.normal(self.pod, name, "BackOff", &message);
-            let full = format!("{message}: ErrImagePull: {why}");
+            let full = format!("{message}: {why}");
             return Err(PullError {
                 waiting: waiting("ImagePullBackOff", full),
                 retry_at: Some(until),
@@ -227,7 +260,7 @@ impl Pull<'_> {
                 self.recorder.normal(self.pod, name, "Pulled", message);
                 Ok(found)
             }
-            Err(error) => Err(self.failed(image, error.to_string(), backoff)),
+            Err(error) => Err(self.failed(image, &error, backoff)),
         }
     }
 
@@ -267,22 +300,22 @@ impl Pull<'_> {
         Err(PullFailure::Attempts(errors))
     }
 
-    fn failed(&self, image: &str, why: String, backoff: &mut PullBackoff) -> PullError {
+    fn failed(&self, image: &str, error: &PullFailure, backoff: &mut PullBackoff) -> PullError {
         let now = Timestamp::now();
         let name = self.image_request.container;
         self.recorder.warning(
             self.pod,
             name,
             "Failed",
-            format!("Failed to pull image \"{image}\": {why}"),
+            format!("Failed to pull image \"{image}\": {error}"),
         );
         let previous = backoff.failures.get(image).map(|(b, ..)| *b);
         let next = Backoff::next(previous, now, now);
-        backoff
-            .failures
-            .insert(image.to_string(), (next, now, why.clone()));
+        let waiting = error.waiting(image);
+        let why = format!("{}: {}", waiting.reason, waiting.message);
+        backoff.failures.insert(image.to_string(), (next, now, why));
         PullError {
-            waiting: waiting("ErrImagePull", why),
+            waiting,
             retry_at: None,
         }
     }
@@ -311,5 +344,27 @@ mod tests {
         check("r:5000/a", "Always");
         check("r:5000/a:1", "IfNotPresent");
         check("a@sha256:0", "IfNotPresent");
+    }
+
+    #[test]
+    fn the_runtime_can_name_the_reason_of_a_failed_pull() {
+        for (said, expect) in [
+            (
+                "RegistryUnavailable: refused",
+                "RegistryUnavailable: image pull failed for a because the registry is unavailable: refused",
+            ),
+            (
+                "SignatureValidationFailed",
+                "SignatureValidationFailed: image pull failed for a because the signature validation failed",
+            ),
+            (
+                "denied",
+                "ErrImagePull: rpc error: code = Unknown desc = denied",
+            ),
+        ] {
+            let attempt = AttemptError::Runtime(tonic::Status::unknown(said));
+            let Waiting { reason, message } = PullFailure::Attempts(vec![attempt]).waiting("a");
+            assert_eq!(format!("{reason}: {message}"), expect);
+        }
     }
 }

@@ -9,6 +9,9 @@ use axum::response::Response;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use k8s_cri::v1 as cri;
+use k8s_openapi::api::core::v1::Pod;
+use node_core::pod_set::PodSet;
+use node_core::spec;
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
@@ -162,6 +165,12 @@ pub(super) async fn attach(
         Ok(id) => id,
         Err(response) => return *response,
     };
+    // Whether there is a terminal was decided when the container started.
+    let found = context.pods.find(&namespace, &pod);
+    let options = StreamOptions {
+        tty: found.is_some_and(|pod| has_terminal(&pod, &container)),
+        ..options
+    };
     let attach = cri::AttachRequest {
         container_id: id,
         tty: options.tty,
@@ -171,6 +180,10 @@ pub(super) async fn attach(
     };
     let url = context.deps.cri.attach_url(attach).await;
     stream(&context, url, options, request).await
+}
+
+fn has_terminal(pod: &Pod, container: &str) -> bool {
+    spec::any_container(pod, container).is_some_and(|container| container.tty == Some(true))
 }
 
 async fn stream(
@@ -459,5 +472,14 @@ mod tests {
         assert_eq!(options.command, ["sh", "-c", "echo \"a b\""]);
         assert!(options.stdin && options.stdout && options.tty && !options.stderr);
         assert!(!StreamOptions::parse("command=a").any());
+    }
+
+    #[test]
+    fn the_spec_says_which_containers_have_a_terminal() {
+        let spec = serde_json::json!({"spec": {"containers": [{"name": "plain"}, {"name": "shell", "tty": true}],
+            "ephemeralContainers": [{"name": "debugger", "tty": true}]}});
+        let pod: Pod = serde_json::from_value(spec).expect("a pod");
+        let found = ["plain", "shell", "debugger"].map(|name| has_terminal(&pod, name));
+        assert_eq!(found, [false, true, true]);
     }
 }

@@ -10,13 +10,17 @@ use crate::driver::{AccessMode, Context};
 const EPHEMERAL: &str = "Ephemeral";
 const PERSISTENT: &str = "Persistent";
 
-/// Why a driver cannot serve an inline volume, in the kubelet's words.
+/// Why a driver cannot serve an inline or a persistent volume, in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum EphemeralError {
+pub(super) enum LifecycleError {
     #[error("volume mode \"Ephemeral\" not supported by driver {driver} (no CSIDriver object)")]
     NoDriverObject { driver: String },
-    #[error("volume mode \"Ephemeral\" not supported by driver {driver} (only supports {modes:?})")]
-    Unsupported { driver: String, modes: Vec<String> },
+    #[error("volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})")]
+    Unsupported {
+        mode: &'static str,
+        driver: String,
+        modes: Vec<String>,
+    },
 }
 
 /// Who gives a volume's files to the pod's group.
@@ -71,16 +75,23 @@ impl Policy {
         }
     }
 
-    /// Why the driver has no volumes that live and end with a pod, if so.
-    pub(super) fn allows_ephemeral(&self, driver: &str) -> Result<(), EphemeralError> {
+    /// Checks that the driver serves volumes that end with their pod, or that it serves persistent ones.
+    pub(super) fn allows(&self, driver: &str, is_ephemeral: bool) -> Result<(), LifecycleError> {
         let driver = driver.to_owned();
         let modes = match &self.lifecycles {
-            None => return Err(EphemeralError::NoDriverObject { driver }),
-            Some(modes) if modes.iter().any(|mode| mode == EPHEMERAL) => return Ok(()),
-            Some(modes) if modes.is_empty() => vec![PERSISTENT.to_owned()],
-            Some(modes) => modes.clone(),
+            None if is_ephemeral => return Err(LifecycleError::NoDriverObject { driver }),
+            Some(modes) if !modes.is_empty() => modes.clone(),
+            _ => vec![PERSISTENT.to_owned()],
         };
-        Err(EphemeralError::Unsupported { driver, modes })
+        let mode = if is_ephemeral { EPHEMERAL } else { PERSISTENT };
+        if modes.iter().any(|supported| supported == mode) {
+            return Ok(());
+        }
+        Err(LifecycleError::Unsupported {
+            mode,
+            driver,
+            modes,
+        })
     }
 
     /// What the driver wants to know of the pod.
@@ -154,7 +165,7 @@ mod tests {
     fn volumes_of_pods_need_a_driver_that_says_so() {
         let check = |policy: Policy, expect: &str| {
             let found = policy
-                .allows_ephemeral("d")
+                .allows("d", true)
                 .err()
                 .map(|e| e.to_string())
                 .unwrap_or_default();
@@ -172,6 +183,17 @@ mod tests {
         check(
             policy(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})),
             "",
+        );
+    }
+
+    #[test]
+    fn persistent_volumes_are_rejected_by_a_driver_that_has_only_inline_ones() {
+        assert!(Policy::new(None, &plugin()).allows("d", false).is_ok());
+        assert!(policy(json!({})).allows("d", false).is_ok());
+        let inline = policy(json!({"volumeLifecycleModes": ["Ephemeral"]}));
+        assert_eq!(
+            inline.allows("d", false).expect_err("rejected").to_string(),
+            "volume mode \"Persistent\" not supported by driver d (only supports [\"Ephemeral\"])"
         );
     }
 

@@ -157,6 +157,9 @@ impl MountOperation {
         let group = self.group().filter(|_| capabilities.mount_group);
         let mut volume = self.to_mount.volume_use(group);
         volume.publish_context.clone_from(&self.publish_context);
+        if self.to_mount.read_only && self.to_mount.source.driver == LOCAL_PATH {
+            volume.add_flag("ro".into());
+        }
         if self.policy.selinux_mount
             && self.to_mount.modes == [AccessMode::ReadWriteOncePod]
             && let Some(label) = selinux::label(&self.pod)

@@ -285,6 +285,14 @@ fn addresses_of_load_balancers() {
             );
             assert!(ips.iter().all(|ip| node.is_dropped(at(ip, 80))), "{reason}");
         }
+        let without_endpoints = spec(&["198.51.100.0/24", "2001:db8::/64"]);
+        node.serve(without_endpoints, status(own, "VIP", "NodeAddresses"), &[]);
+        // kube-proxy applies the ranges of a Service without endpoints only in the mode `nftables`.
+        match node.kernels[0].0.mode {
+            ProxyMode::Nftables => assert!(node.is_dropped(at(own[0], 80))),
+            ProxyMode::Iptables => node.assert_refused(&at(own[0], 80)),
+        }
+        node.assert_refused(&at(own[1], 80));
         node.serve(spec(&[]), status(own, "Proxy", "NodeAddresses"), &[1]);
         own.iter().for_each(|ip| node.assert_refused(&at(ip, 80)));
     });
