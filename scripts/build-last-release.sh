@@ -3,7 +3,8 @@
 # it below $XEBEC_TEST_DATA. Without it, they upgrade this version to itself.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-commit=$(sed -n 's/^## .* (commit \(.*\))$/\1/p' CHANGELOG.md | sed -n 1p)
+. scripts/tools.sh
+commit=$(last_release)
 packed=${XEBEC_TEST_DATA:?name a folder for outside data}/released/${commit:?}/xebec.xz
 [ ! -s "$packed" ] || exit 0
 

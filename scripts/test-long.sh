@@ -67,7 +67,7 @@ run_part() {
     chaos-distance) run_chaos "$1" --level cluster --round-trip-ms 300 --rate 10 --clients 5 ;;
     chaos-operations)
         local commit packed older=$CARGO_TARGET_DIR/xebec-released versions=()
-        commit=$(sed -n 's/^## .* (commit \(.*\))$/\1/p' CHANGELOG.md | sed -n 1p)
+        commit=$(last_release)
         packed=${XEBEC_TEST_DATA:-}/released/$commit/xebec.xz
         if [ -f "$packed" ]; then
             xz -dc "$packed" | install -D /dev/stdin "$older" || return

@@ -25,3 +25,6 @@ install_packages() {
     apt-get update -q >/dev/null
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
 }
+
+# The commit of the newest release in the changelog.
+last_release() { sed -n 's/^## .* (commit \(.*\))$/\1/p' CHANGELOG.md | sed -n 1p; }

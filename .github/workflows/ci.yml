@@ -19,11 +19,14 @@ jobs:
   gate:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" .ci/run
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 .ci/run
 
   # Not part of the gate, because a new advisory must not fail an unchanged tree there.
   advisories:
@@ -35,6 +38,7 @@ jobs:
         with:
           command: check advisories
 
+  # Builds the last release once for all long parts, which take it from the cache.
   last-release:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -43,19 +47,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-      - uses: actions/cache@v4
-        with:
-          path: ~/test-data
-          key: released-${{ hashFiles('CHANGELOG.md') }}
-          restore-keys: released-
-      - run: sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
-      - run: XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
-      - uses: actions/upload-artifact@v4
-        with:
-          name: test-data
-          path: ~/test-data
-          if-no-files-found: error
-          retention-days: 1
+      - uses: ./.github/actions/prepare
+      - uses: ./.github/actions/test-data
 
   long:
     needs: last-release
@@ -89,9 +82,8 @@ jobs:
           - chaos-operations
     steps:
       - uses: actions/checkout@v4
-      - uses: ./.github/actions/prepare
-      - uses: actions/download-artifact@v4
         with:
-          name: test-data
-          path: ~/test-data
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make test-long PARTS=${{ matrix.part }}
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-long PARTS=${{ matrix.part }}

@@ -34,11 +34,14 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" .ci/run
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 .ci/run
 
   advisories:
     runs-on: ubuntu-24.04
@@ -76,9 +79,8 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
-      - run: XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" make test-long PARTS=reference
+      - uses: ./.github/actions/test-data
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-long PARTS=reference
 
   publish:
     needs: [gate, advisories, test-packages, reference]

@@ -1,0 +1,20 @@
+name: Provide the outside data
+description: Kubernetes' golden files and the last release in ~/test-data. The checkout needs the whole history.
+runs:
+  using: composite
+  steps:
+    - id: release
+      shell: bash
+      run: . scripts/tools.sh && echo "commit=$(last_release)" >>"$GITHUB_OUTPUT"
+    - id: cache
+      uses: actions/cache@v4
+      with:
+        path: ~/test-data/released
+        key: released-${{ runner.arch }}-${{ steps.release.outputs.commit }}
+    - if: steps.cache.outputs.cache-hit != 'true'
+      shell: bash
+      run: |
+        sudo --preserve-env=HOME,PATH env "PATH=$PATH" make setup
+        XEBEC_TEST_DATA=~/test-data scripts/build-last-release.sh
+    - shell: bash
+      run: XEBEC_TEST_DATA=~/test-data scripts/fetch-test-data.sh
