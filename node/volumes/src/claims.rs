@@ -86,21 +86,19 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let (pod, volume) = (request.pod, request.volume);
     let claim = spec::claim_name(pod, volume);
     let claim = claim.and_then(|name| request.sources.claims.get(&name).cloned());
-    let bound = claim.as_ref().and_then(|claim| claim.spec.as_ref());
-    let persistent_volume = bound.and_then(|spec| spec.volume_name.clone());
     let record = claims.records.get(spec::uid(pod), &volume.name);
     let mut ready = match record.filter(|record| record.volume_data.published) {
         Some(record) => claims.reconcile(pod, volume, claim, record).await,
         None => claims.mount_volume(pod, volume, claim).await?,
     };
     ready.read_only |= claims_read_only(volume);
-    ready.persistent_volume = persistent_volume;
     Ok(ready)
 }
 
 async fn check_host_path(volume: HostPathVolume) -> Result<Ready, Failure> {
     Ok(Ready {
         group: volume.group,
+        persistent_volume: Some(volume.name),
         path: blocking(move || host_path::check(&volume.source)).await?,
         keeps_labels: true,
         ..Ready::default()
@@ -255,7 +253,9 @@ impl Claims {
                 .records
                 .paths
                 .target(spec::uid(pod), &record.volume_data),
-            persistent_volume: None,
+            // It becomes part of a path, so it must not come from the claim, which a tenant can replace.
+            persistent_volume: (!record.volume_data.claim.is_empty())
+                .then(|| record.volume_data.spec_name.clone()),
             is_device: record.volume_data.block,
             read_only: record.volume_data.read_only,
             keeps_labels: record.volume_data.read_only || record.volume_data.driver == NFS,

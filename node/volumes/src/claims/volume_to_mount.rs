@@ -96,6 +96,7 @@ pub(super) enum ResolvedVolume {
 /// A PersistentVolume that needs no driver: its path is only checked.
 #[derive(Clone)]
 pub(crate) struct HostPathVolume {
+    pub(super) name: String,
     pub(super) source: HostPathVolumeSource,
     pub(super) group: Option<i64>,
 }
@@ -291,7 +292,11 @@ fn persistent_source(
     let block = spec.volume_mode.as_deref() == Some("Block");
     check_use(pod, &volume.name, block)?;
     if let Some(source) = spec.host_path {
-        return Ok(ResolvedVolume::HostPath(HostPathVolume { source, group }));
+        return Ok(ResolvedVolume::HostPath(HostPathVolume {
+            name: spec_name,
+            source,
+            group,
+        }));
     }
     let step = "MountVolume.FindPluginBySpec";
     let source = source::persistent(&spec);
