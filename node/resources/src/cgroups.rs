@@ -195,14 +195,20 @@ impl Cgroups {
     /// Prepares the pod's cgroup for a new sandbox.
     ///
     /// # Errors
-    /// If the cgroup cannot be created or limited. The pod must not start then: nothing else enforces its limits as a whole.
+    /// If the cgroup cannot be created, or if limits in `spec.resources` cannot be set. The runtime enforces those of containers.
     pub async fn create_pod(&self, pod: &Pod) -> Result<(), CgroupError> {
         let (cgroup, _writing) = (Cgroup::of(pod), self.writing.lock().await);
         let started = Instant::now();
         self.remove(&cgroup, self.driver.other()).await;
         let outcome = self.set(pod, self.driver, pod_resources(pod)).await;
         DURATIONS.with(["create"]).observe_since(started);
-        outcome
+        let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+        let limits = resources.and_then(|resources| resources.limits.as_ref());
+        let has_own_limits = limits.is_some_and(|limits| !limits.is_empty());
+        match self.tree.exists(&cgroup.path(self.driver)) && !has_own_limits {
+            true => Ok(()),
+            false => outcome,
+        }
     }
 
     /// Sets what the pod as a whole may use.

@@ -165,10 +165,10 @@ pub(super) async fn attach(
         Ok(id) => id,
         Err(response) => return *response,
     };
-    // Whether there is a terminal was decided when the container started.
+    // Whether there is a terminal was decided when the container started. The runtime rejects one beside stderr.
     let found = context.pods.find(&namespace, &pod);
     let options = StreamOptions {
-        tty: found.is_some_and(|pod| has_terminal(&pod, &container)),
+        tty: !options.stderr && found.is_some_and(|pod| has_terminal(&pod, &container)),
         ..options
     };
     let attach = cri::AttachRequest {
