@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install platforms arm64 node-simulation containerd kubelet upgrade reference import migrate clients tenants soak load cargo-install vm chaos)
+all=(simulation install platforms arm64 node-simulation containerd kubelet upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -39,7 +39,7 @@ run_part() {
         PATH=$programs:$PATH compare_with_kubelet || status=1
         return $status
         ;;
-    install | upgrade | import | load) scripts/test.sh --profile "$1" ;;
+    install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
     reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;
     migrate) scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" && tests/migrate/test.sh "$CARGO_TARGET_DIR/quick" ;;
     clients) scripts/setup-tests.sh && scripts/setup-clients.sh && scripts/test.sh --profile "$1" ;;

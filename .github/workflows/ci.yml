@@ -74,6 +74,7 @@ jobs:
           - soak
           - load
           - cargo-install
+          - master-files
           - vm
           - chaos-store
           - chaos-cluster

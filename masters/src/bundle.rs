@@ -202,6 +202,22 @@ pub fn complete(server: &Path) -> Result<()> {
     fs::remove_file(&begun).with_context(|| format!("cannot remove {}", begun.display()))
 }
 
+/// Fails if a CA of an existing cluster has lost its certificate. The start would replace its key, and the other masters would
+/// no longer trust this one.
+pub fn check_authorities(server: &Path) -> Result<()> {
+    for name in FILES.iter().filter(|name| name.ends_with("-ca.key")) {
+        let key = server.join(name);
+        let certificate = key.with_extension("crt");
+        ensure!(
+            certificate.exists() || !key.exists(),
+            "{} is missing: put it back, or copy it from another master. A sole master makes a new CA if you also remove {}",
+            certificate.display(),
+            key.display()
+        );
+    }
+    Ok(())
+}
+
 /// Whether one of the certificates has this hash of its public key.
 pub fn knows_ca(pem: &str, hash: &[u8; 32]) -> bool {
     let mut hashes = pki::certificates(pem).into_iter();
@@ -230,6 +246,20 @@ mod tests {
             std::os::unix::fs::PermissionsExt::mode(&mode.permissions()) & 0o777,
             0o600
         );
+    }
+
+    #[test]
+    fn a_ca_without_its_certificate_is_not_made_anew() {
+        for name in ["front-proxy-ca", "etcd/peer-ca", "etcd/server-ca"] {
+            let server = tempfile::tempdir().unwrap();
+            let file = |end: &str| server.path().join(format!("tls/{name}.{end}"));
+            check_authorities(server.path()).unwrap();
+            write_private(&file("key"), b"key").unwrap();
+            let error = check_authorities(server.path()).unwrap_err().to_string();
+            assert!(error.contains(&format!("{name}.crt is missing")), "{error}");
+            write_private(&file("crt"), b"certificate").unwrap();
+            check_authorities(server.path()).unwrap();
+        }
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub async fn begin(options: &Options, server: &Path, member: &Member<'_>) -> Res
         })?;
         stored_keys::recover(server, token)?;
     }
+    if has_store {
+        super::bundle::check_authorities(server)?;
+    }
     let (directory, own) = (server.to_owned(), member.to_store_member());
     tokio::task::spawn_blocking(move || reset::adopt_restored(&directory, own)).await??;
     let joined = Joined::read(server)?;

@@ -197,7 +197,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         problem(
             "hash",
             "its data differs from another member's, and no majority shows which is right",
-            "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it. No new master gets data until then, or until the leader is restarted",
+            "start all members; if it stays, run `xebec member remove` for the one that you distrust, and rejoin it. No new master gets data until then",
         )
     } else if member.lag >= MAX_LAG {
         problem(

@@ -140,6 +140,12 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
     let Some(kv) = read(store).await? else {
         return Ok(None);
     };
+    if server_token::read(server)?.is_none() {
+        tracing::warn!(
+            "DATA_DIR/server/token is missing, so this master makes a new server token, which later snapshots need. Put the old \
+             file back and restart, or keep a copy of the new one"
+        );
+    }
     let token = server_token::read_or_create(server)?;
     let bundle = match encryption::decrypt(&token.bootstrap.secret, &kv.value) {
         Ok(plain) => Some(Bundle::from_json(&plain)?),

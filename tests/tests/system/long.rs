@@ -5,5 +5,6 @@ mod clients;
 mod import;
 mod install;
 mod load;
+mod master_files;
 mod reference;
 mod upgrade;
