@@ -459,3 +459,32 @@ fn a_partial_undo_goes_on_without_a_claim_that_a_pod_holds() -> Result<()> {
     ensure!(get(kubectl, "-n shop pvc/data")?["metadata"]["deletionTimestamp"].is_string());
     Ok(())
 }
+
+#[test]
+fn a_prune_of_several_namespaces_and_cluster_wide_objects_is_undone_as_one() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    for name in ["a", "b"] {
+        kubectl.run(&format!("create namespace {name}"))?;
+        kubectl.run(&format!("-n {name} create configmap settings"))?;
+        kubectl.run(&format!("-n {name} label configmap settings app=shop"))?;
+        kubectl.run(&format!("create priorityclass {name} --value=1"))?;
+    }
+    let uids = || {
+        let list = |what: &str| kubectl.run(&format!("get {what} -o jsonpath={{..metadata.uid}}"));
+        anyhow::Ok([
+            list("configmaps -A -l app=shop")?,
+            list("priorityclass/a priorityclass/b")?,
+        ])
+    };
+    let (before, since) = (uids()?, Timestamp::now());
+    kubectl.run(&format!("{INTERN} delete configmaps -A -l app=shop"))?;
+    kubectl.run(&format!("{INTERN} delete priorityclass a b"))?;
+
+    let plan = xebec(
+        kubectl,
+        &format!("undo --since={since} --user=intern --yes"),
+    )?;
+    ensure!(uids()? == before, "{plan}");
+    Ok(())
+}
