@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_without_its_certificate_is_not_made_anew() {
+    fn a_ca_without_its_certificate_is_not_replaced() {
         for name in ["front-proxy-ca", "etcd/peer-ca", "etcd/server-ca"] {
             let server = tempfile::tempdir().unwrap();
             let file = |end: &str| server.path().join(format!("tls/{name}.{end}"));
