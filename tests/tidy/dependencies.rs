@@ -44,12 +44,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-server", "scheduler"],
         "they are clients of the API",
     ),
-    (
-        "test-cluster",
-        &["clap"],
-        "the binary reads the command line",
-    ),
-    ("masters", &["clap"], "the binary reads the command line"),
+    ("operations", &["clap"], "the binary reads the command line"),
     ("lib/cluster-settings", IO, "it is pure"),
     ("lib/component-helpers", IO, "it is pure"),
     ("lib/corev1-helpers", IO, "it is pure"),
@@ -66,7 +61,7 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         "the agent knows only HTTP and CRI",
     ),
     (
-        "ui",
+        "operations/ui",
         &["api-server", "raft-store", "node-core"],
         "it is a client of the API",
     ),

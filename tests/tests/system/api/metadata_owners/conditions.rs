@@ -198,7 +198,7 @@ pub const CONDITIONS: &[(&str, &[&str], &str)] = &[
         "the agent, when the file system has grown",
     ),
     (
-        "test-cluster/src/simulation.rs",
+        "operations/test-cluster/src/simulation.rs",
         &[],
         "sets what its callers name, at each change of a simulated Node or pod",
     ),

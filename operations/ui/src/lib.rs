@@ -1,7 +1,7 @@
 //! ui: the cluster at a glance, for `xebec ui`, `xebec report` and `xebec status`.
 //!
 //! Each object becomes a small [`Row`] (`kinds`), from lists or watches with the caller's permissions (`sources`). `view` joins the
-//! rows and finds why a workload does not run. `server` streams them to the page in `ui/page`, which only displays them; `report`
+//! rows and finds why a workload does not run. `server` streams them to the page in `operations/ui/page`, which only displays them; `report`
 //! writes them as text. It sends the API nothing but GET. Only the report reads Secrets and ConfigMaps, to redact their values;
 //! the diffs of the journal (`history`) show ConfigMaps too.
 
