@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Arg, ArgAction, Command};
+use file_util::text_file;
 use serde_json::{Map, Value};
 
 use crate::cli::kubelet;

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use file_util::atomic_file;
 use health::Health;
 
 use crate::service::Service;

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use file_util::atomic_file;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::machine::output;

@@ -11,6 +11,7 @@ use api_machinery::{
     apply_defaults, decode, dns_subdomain_errors, validate_meta_create,
 };
 use aws_lc_rs::digest::{SHA256, digest};
+use file_util::text_file;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 

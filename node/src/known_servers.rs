@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use file_util::atomic_file;
 use node_core::api::Servers;
 use node_network::ServiceCache;
 

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use file_util::atomic_file;
 use k8s_openapi::api::core::v1::Node;
 
 /// On Nodes and certificate requests: the public key, in hexadecimal digits.

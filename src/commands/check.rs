@@ -9,7 +9,7 @@ mod ports;
 mod token;
 
 use anyhow::{Result, ensure};
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 use node::PreflightFailure;
 
 use crate::cli::install::Role;

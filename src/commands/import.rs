@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use cluster_import::{Converter, Credentials, EncryptionConfig, Report};
+use file_util::text_file;
 
 use super::local_master::LocalMaster;
 use crate::cli::import::ImportArgs;

@@ -8,6 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use file_util::atomic_file;
+use file_util::text_file;
 
 use super::{check, kubeconfig, status};
 use crate::cli::install::{InstallArgs, Role};

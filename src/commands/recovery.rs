@@ -7,6 +7,7 @@ mod settings;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use file_util::atomic_file;
 use tokio::task::spawn_blocking;
 
 use super::local_master::LocalMaster;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use api_server::{InflightLimits, SecurityOptions};
 use cluster_settings::{ClusterSettings, Values};
+use file_util::atomic_file;
 use test_cluster::command::{self, Signals};
 use test_cluster::{Cluster, Options, RealNode, State, real_node};
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use file_util::atomic_file;
 
 use super::{halt, kubeconfig, member};
 use crate::cli::ClusterArgs;

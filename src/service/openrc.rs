@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use file_util::atomic_file;
 
 use super::{InitSystem, LOCAL, Service, State, install_file};
 use crate::machine::output;

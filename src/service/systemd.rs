@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use file_util::atomic_file;
 
 use super::{InitSystem, LOCAL, OPT, PACKAGED, Service, State, install_file};
 use crate::data_disk::VOLUMES;

@@ -7,6 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use file_util::atomic_file;
+use file_util::text_file;
+
 use crate::manifest::{MAX_BYTES, Manifest, ManifestError};
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];

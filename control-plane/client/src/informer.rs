@@ -20,8 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use api_machinery::scan;
+use component_helpers::Lru;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use lru_cache::Lru;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 

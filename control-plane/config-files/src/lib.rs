@@ -10,6 +10,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use file_util::text_file;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

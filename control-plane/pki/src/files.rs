@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use atomic_file::Draft;
+use file_util::atomic_file;
+use file_util::atomic_file::Draft;
+use file_util::text_file;
 use rcgen::KeyPair;
 
 use super::PkiError;

@@ -8,6 +8,7 @@
 mod boolean;
 mod cron;
 mod duration;
+mod lru;
 mod operator;
 mod qos;
 mod quantity;
@@ -19,6 +20,7 @@ pub use cron::{Schedule, ScheduleError, is_time_zone};
 pub use duration::{
     DurationError, format_duration, parse_duration, parse_duration_with_days, parse_strfmt_duration,
 };
+pub use lru::Lru;
 pub use operator::Operator;
 pub use qos::{QosClass, compute_pod_qos, pod_qos};
 pub use quantity::{Quantity, QuantityError, QuantityFormat, canonical_quantity};

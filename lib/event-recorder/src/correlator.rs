@@ -8,9 +8,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use component_helpers::Lru;
 use foldhash::HashMap;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use lru_cache::Lru;
 
 use crate::Occurrence;
 

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 /// The reason of pods whose containers and logs are removed with them, to free the disk.

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use file_util::atomic_file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use file_util::atomic_file;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};

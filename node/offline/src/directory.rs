@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use file_util::atomic_file;
 
 use crate::store::Snapshot;
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use file_util::atomic_file;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use node_core::requirements::{Amount, QosClass, pod_requests};
 use node_core::waiting::Waiting;

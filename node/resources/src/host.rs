@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 use jiff::Timestamp;
 use k8s_openapi::jiff;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 
 use crate::host;
 use crate::host::HostMemory;

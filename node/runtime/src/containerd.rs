@@ -32,6 +32,7 @@ pub use api::{Api, Snapshot};
 pub use config::{Options, PROVIDER_BIN_DIR, PROVIDER_CONF_DIR, SHIM, cni_bin_dir};
 pub use ctr::client_environment;
 pub use ctr::{ctr, ctr_with_input};
+use file_util::atomic_file;
 use health::{Check, Health};
 pub(crate) use leaked_shims::sweep_shims;
 use parking_lot::Mutex;

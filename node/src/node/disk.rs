@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 
 use node_core::config::AgentConfig;
 use node_core::thresholds::{Signal, Thresholds};
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn bytes_and_inodes_count_with_and_without_thresholds() {
         let check = |thresholds: &str, mebibytes: u64, (free, all), expected: Option<&str>| {
-            let usage = |available, total| disk_space::Usage {
+            let usage = |available, total| file_util::disk_space::Usage {
                 total,
                 free: available,
                 available,

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 use node_core::config::AgentConfig;
 use node_core::mounts;
 use node_core::thresholds::Supply;

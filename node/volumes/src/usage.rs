@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-use disk_space::DiskSpace;
+use file_util::disk_space;
+use file_util::disk_space::DiskSpace;
 use tonic::Status;
 
 use super::driver::{Amount, Result, Usage};

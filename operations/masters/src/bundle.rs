@@ -7,7 +7,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use api_server::ENCRYPTION_KEY_FILE;
-use atomic_file::write_private;
+use file_util::atomic_file;
+use file_util::atomic_file::write_private;
+use file_util::text_file;
 use pki::{CA_RETIRED, ROTATED_FILES, RotatedFiles};
 use serde::{Deserialize, Serialize};
 

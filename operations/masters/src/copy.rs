@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use control_plane::Isolation;
+use file_util::atomic_file;
 use raft_store::{DeleteRangeRequest, KeyRange, RangeRequest, Store};
 use serde_json::Value;
 

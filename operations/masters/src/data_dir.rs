@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use file_util::atomic_file;
 
 use crate::settings::{LastStart, last_start};
 use crate::version::{self, Version};

@@ -10,6 +10,7 @@ mod peer_port;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use file_util::atomic_file;
 use tokio::sync::watch;
 
 use notice::{Key, Notice};

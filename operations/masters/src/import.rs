@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use api_server::{ENCRYPTION_KEY_FILE, InitialKeys};
-use atomic_file::write_private;
 use bytes::Bytes;
 use cluster_settings::ClusterSettings;
+use file_util::atomic_file::write_private;
 use jiff::Timestamp;
 use raft_store::{EventKind, KeyValue};
 

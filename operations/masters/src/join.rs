@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use atomic_file::write_private;
+use file_util::atomic_file::write_private;
 use pki::CA_RETIRED;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use file_util::atomic_file;
 use raft_store::Store;
 
 use crate::rejoin;

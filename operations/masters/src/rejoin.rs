@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::fencing;

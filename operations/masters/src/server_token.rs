@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use atomic_file::write_private;
+use file_util::atomic_file::write_private;
+use file_util::text_file;
 
 use crate::join_token::{BootstrapToken, JoinToken};
 

@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use atomic_file::write_private;
 use bytes::Bytes;
 use cluster_settings::{ClusterSettings, Values};
+use file_util::atomic_file::write_private;
 use health::Check;
 use jiff::Timestamp;
 use raft_store::{Error, KeyRange, Store, WatchRequest};

@@ -9,7 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use atomic_file::{private_folder, write_private};
+use file_util::atomic_file;
+use file_util::atomic_file::{private_folder, write_private};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

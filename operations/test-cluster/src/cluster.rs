@@ -13,6 +13,7 @@ use api_server::{
     AuditConfig, Entry, InflightLimits, MemoryStore, Op, SecurityOptions, Store, Txn,
 };
 use control_plane::{ControlPlane, ControlPlaneConfig, ControllerList, Isolation, TestConfig};
+use file_util::atomic_file;
 use health::Health;
 use k8s_openapi::api::core::v1::{Namespace, Node, ServiceAccount};
 use pki::KeyPairFiles;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use cork::cork;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
 use http::Request;
+use net_util::cork::cork;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 
 use crate::data_dir::{BALLAST, DataDir};
 use crate::log::preallocate;

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use file_util::text_file;
 use serde_json::{Map, Value};
 
 use super::{Effect, Given, Notice, Row, Syntax, unknown};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use aws_lc_rs::digest::{SHA256, digest};
 use control_plane::LivingMasters;
+use file_util::atomic_file;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

@@ -4,6 +4,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use file_util::atomic_file;
+use file_util::text_file;
 use serde_json::{Value, json};
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];

@@ -8,6 +8,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use file_util::atomic_file;
+use file_util::text_file;
 use serde_json::{Value, json};
 
 use super::merge::parse;

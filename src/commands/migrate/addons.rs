@@ -11,6 +11,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use api_machinery::{ObjectExt, ObjectMutExt};
 use clap::ValueEnum;
+use file_util::atomic_file;
 use serde_json::{Value, json};
 
 use super::PLAN_ONLY;

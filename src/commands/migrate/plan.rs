@@ -5,8 +5,10 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use atomic_file::Draft;
 use cluster_import::Credentials;
+use file_util::atomic_file;
+use file_util::atomic_file::Draft;
+use file_util::text_file;
 
 use super::unit::Unit;
 use crate::cli::migrate::{Translated, split_flag};

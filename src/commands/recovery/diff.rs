@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api_machinery::{ObjectExt, ObjectMutExt};
+use file_util::atomic_file;
 use masters::diff::{Diff, Difference, Kind};
 use serde_json::{Value, json};
 

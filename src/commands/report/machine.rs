@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use file_util::text_file;
 use serde_json::Value;
 use tokio::process::Command;
 

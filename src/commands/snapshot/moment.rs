@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use file_util::atomic_file;
 use masters::backups::continuous::{Archive, Moment, Target};
 
 /// Fetches the moment, and runs `restore` on it. The file `download` exists meanwhile.

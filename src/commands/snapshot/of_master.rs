@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use file_util::atomic_file;
 use jiff::Timestamp;
 use kube::config::Kubeconfig;
 use tokio::net::TcpStream;

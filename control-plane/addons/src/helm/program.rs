@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use api_client::User;
+use file_util::atomic_file;
 use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;

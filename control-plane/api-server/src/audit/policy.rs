@@ -7,6 +7,7 @@ use std::path::Path;
 
 use api_machinery::dns_subdomain_errors;
 use auth::{RequestInfo, UserInfo};
+use file_util::text_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

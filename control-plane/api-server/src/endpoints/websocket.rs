@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 use futures::{SinkExt, StreamExt};
 use http::header::{SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use net_util::relay;
 
 use crate::endpoints::body::{ByteStream, ResponseBody, UNREAD_TIMEOUT};
 use crate::endpoints::{Context, Response};

@@ -9,6 +9,7 @@ use http_body_util::{BodyExt, BodyStream, Full};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use net_util::relay;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::endpoints::Response;

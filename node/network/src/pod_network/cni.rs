@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Output, Stdio};
 
+use file_util::atomic_file;
 use ipnet::IpNet;
 use node_io::find_program;
 use tokio::process::Command;

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
+use file_util::atomic_file;
 use ipnet::IpNet;
 use rtnetlink::LinkWireguard;
 use tokio::process::Command;

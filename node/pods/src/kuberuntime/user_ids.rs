@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use k8s_cri::v1 as cri;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

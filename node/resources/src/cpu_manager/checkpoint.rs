@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::CpuSet;

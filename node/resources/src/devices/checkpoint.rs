@@ -5,6 +5,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use file_util::atomic_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk_space::{DiskSpace, Usage};
+use file_util::disk_space::{DiskSpace, Usage};
 
 use node_core::thresholds::{Signal, Supply};
 

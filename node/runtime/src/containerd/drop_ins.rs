@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use file_util::text_file;
 use toml::{Table, Value};
 
 use super::config::{CRI_PLUGIN, IMAGES_PLUGIN, table_at};

@@ -13,6 +13,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use file_util::text_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Table;

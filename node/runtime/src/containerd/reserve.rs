@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use disk_space::DiskSpace;
+use file_util::disk_space::DiskSpace;
 use rustix::fs::{FallocateFlags, fallocate};
 
 const FILES: u64 = 64;

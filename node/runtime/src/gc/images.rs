@@ -6,7 +6,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::Instant;
 
-use disk_space::DiskSpace;
+use file_util::disk_space;
+use file_util::disk_space::DiskSpace;
 use k8s_cri::v1::Image;
 use node_core::{metrics, spec};
 use tonic::{Code, Status};

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use file_util::disk_space;
 use k8s_cri::v1::Image;
 
 use crate::containerd::PAUSE_IMAGE;

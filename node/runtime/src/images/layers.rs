@@ -8,6 +8,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 
+use file_util::atomic_file;
+
 use super::{ImageError, ImagesConfig};
 use crate::containerd::{Api, Snapshot, ctr};
 

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use file_util::text_file;
 use node_core::config::AgentConfig;
 use serde_json::Value;
 

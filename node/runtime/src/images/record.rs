@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 use super::ImageError;

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use file_util::atomic_file;
 use hyper_util::rt::TokioIo;
 use node_core::dir_watch::DirWatch;
 use rustix::fs::inotify::WatchFlags;

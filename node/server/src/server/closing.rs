@@ -3,6 +3,7 @@
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
 use futures::SinkExt;
 use futures::stream::{SplitSink, SplitStream};
+use net_util::relay;
 
 /// A close frame holds a reason of 123 bytes, and a character has up to four.
 const MAX_REASON_CHARACTERS: usize = 123 / 4;

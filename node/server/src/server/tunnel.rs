@@ -9,6 +9,7 @@ use axum::response::Response;
 use futures::{SinkExt, StreamExt};
 use hyper_util::rt::TokioIo;
 use k8s_cri::v1 as cri;
+use net_util::relay;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use jiff::Timestamp;
 use node_core::removal::remove_tree;
 use serde::{Deserialize, Serialize};

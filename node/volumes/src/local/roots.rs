@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use node_core::removal::remove_tree;
 use tonic::Status;
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use atomic_file::Draft;
 use bytes::Bytes;
+use file_util::atomic_file::Draft;
 use futures::{Stream, TryStreamExt};
 use raft_store::SnapshotStatus;
 use tokio::task::spawn_blocking;

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use atomic_file::DRAFT;
-use disk_space::DiskSpace;
+use file_util::atomic_file;
+use file_util::atomic_file::DRAFT;
+use file_util::disk_space::DiskSpace;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;

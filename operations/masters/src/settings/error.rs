@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use file_util::atomic_file;
+
 use super::record::ChangeError;
 use crate::json_key::KeyError;
 

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use cluster_settings::Values;
+use file_util::atomic_file;
 use serde::{Deserialize, Serialize};
 
 /// Below `DATA_DIR/server`.

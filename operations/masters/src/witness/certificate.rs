@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use file_util::atomic_file;
+use file_util::text_file;
 use health::{Check, Health};
 use pki::{WitnessKey, not_after};
 use tokio::time::Instant;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use atomic_file::write_private;
+use file_util::atomic_file::write_private;
 
 use pki::WitnessKey;
 use raft_store::{Bootstrap, Config, OpenError, PeerTls, Store};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use toml::Table;
 
 use super::hosts::{DEFAULT_FOLDER, HOST_TABLE, is_host};

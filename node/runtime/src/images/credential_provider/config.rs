@@ -5,6 +5,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use file_util::text_file;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use file_util::atomic_file;
 use k8s_cri::v1::Image;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

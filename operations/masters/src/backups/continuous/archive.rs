@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use disk_space::DiskSpace;
+use file_util::atomic_file;
+use file_util::disk_space::DiskSpace;
 use futures::TryStreamExt;
 use raft_store::SnapshotStream;
 use tokio::task::spawn_blocking;

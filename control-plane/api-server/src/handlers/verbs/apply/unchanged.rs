@@ -4,7 +4,7 @@
 //! takes the place of its result. Admission and validation run as for any other apply, and may still change or reject the object.
 
 use api_machinery::ObjectExt;
-use lru_cache::Lru;
+use component_helpers::Lru;
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};

@@ -1,4 +1,4 @@
-//! disk-space: the size and free space of a file system, in bytes and inodes, by `statvfs`.
+//! The size and free space of a file system, in bytes and inodes, by `statvfs`.
 
 use std::io;
 use std::path::Path;

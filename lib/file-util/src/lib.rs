@@ -1,0 +1,5 @@
+//! file-util: durable replacement of files, free space, and the decoding of users' text files.
+
+pub mod atomic_file;
+pub mod disk_space;
+pub mod text_file;
