@@ -23,23 +23,26 @@ fn is_for_glibc(size: usize) -> bool {
 #[expect(unsafe_code, reason = "the trait is unsafe")]
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match is_for_glibc(layout.size()) {
-            true => unsafe { System.alloc(layout) },
-            false => unsafe { MiMalloc.alloc(layout) },
+        if is_for_glibc(layout.size()) {
+            unsafe { System.alloc(layout) }
+        } else {
+            unsafe { MiMalloc.alloc(layout) }
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match is_for_glibc(layout.size()) {
-            true => unsafe { System.alloc_zeroed(layout) },
-            false => unsafe { MiMalloc.alloc_zeroed(layout) },
+        if is_for_glibc(layout.size()) {
+            unsafe { System.alloc_zeroed(layout) }
+        } else {
+            unsafe { MiMalloc.alloc_zeroed(layout) }
         }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match is_for_glibc(layout.size()) {
-            true => unsafe { System.dealloc(block, layout) },
-            false => unsafe { MiMalloc.dealloc(block, layout) },
+        if is_for_glibc(layout.size()) {
+            unsafe { System.dealloc(block, layout) }
+        } else {
+            unsafe { MiMalloc.dealloc(block, layout) }
         }
     }
 

@@ -54,9 +54,10 @@ pub fn identity(certificate: FlagFile<'_>, key: FlagFile<'_>) -> Result<(String,
         )
     })?;
     let secret = PrivateKeyDer::from_pem_slice(texts.1.as_bytes()).map_err(|_| {
-        match texts.1.contains("ENCRYPTED") {
-            true => wrong(key, "has a password: remove it with `openssl pkey`"),
-            false => wrong(key, "contains no private key"),
+        if texts.1.contains("ENCRYPTED") {
+            wrong(key, "has a password: remove it with `openssl pkey`")
+        } else {
+            wrong(key, "contains no private key")
         }
     })?;
     match CertifiedKey::from_der(

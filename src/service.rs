@@ -136,9 +136,10 @@ impl Service {
     /// The service under this machine's init system. In an image that is being built, that is the one that is installed.
     pub fn init(self) -> Box<dyn InitSystem> {
         let has = |program| node::find_program(program).is_some();
-        match !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
-            true => Box::new(openrc::OpenRc(self)),
-            false => Box::new(systemd::Systemd(self)),
+        if !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
+            Box::new(openrc::OpenRc(self))
+        } else {
+            Box::new(systemd::Systemd(self))
         }
     }
 

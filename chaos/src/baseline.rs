@@ -38,9 +38,10 @@ fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> 
 
 fn pod_cgroups(folder: &Path, found: &mut BTreeSet<String>) {
     for (name, path) in entries(folder).filter(|(_, path)| path.is_dir() && !path.is_symlink()) {
-        match name.starts_with("pod") {
-            true => drop(found.insert(format!("cgroup {name}"))),
-            false => pod_cgroups(&path, found),
+        if name.starts_with("pod") {
+            drop(found.insert(format!("cgroup {name}")))
+        } else {
+            pod_cgroups(&path, found)
         }
     }
 }

@@ -314,9 +314,10 @@ const STOP_LIMIT: Duration = Duration::from_secs(20);
 async fn stop_limit(program: &Path) -> Result<Duration> {
     let mut command = tokio::process::Command::new(program);
     let version = command.arg("--version").output().await?.stdout;
-    Ok(match version.starts_with(b"xebec 0.1.") {
-        true => Duration::from_secs(1),
-        false => STOP_LIMIT,
+    Ok(if version.starts_with(b"xebec 0.1.") {
+        Duration::from_secs(1)
+    } else {
+        STOP_LIMIT
     })
 }
 

@@ -42,9 +42,10 @@ pub fn run(args: &PlantedArgs) -> Result<()> {
 async fn all(args: &PlantedArgs) -> Result<()> {
     let mut missed = Vec::new();
     // Without a bug nothing may be found under the same faults: then what is found below is the bug.
-    let schedules: BTreeSet<&str> = match args.only_bugs {
-        true => BTreeSet::new(),
-        false => BUGS.iter().map(|(_, faults, _)| *faults).collect(),
+    let schedules: BTreeSet<&str> = if args.only_bugs {
+        BTreeSet::new()
+    } else {
+        BUGS.iter().map(|(_, faults, _)| *faults).collect()
     };
     for faults in schedules {
         let sound = one(args, "", faults).await?;
@@ -93,8 +94,9 @@ fn found(run: &Run) -> String {
         .iter()
         .filter(|verdict| !verdict.violations.is_empty());
     let named: Vec<&str> = violated.map(|verdict| verdict.checker).collect();
-    match named.is_empty() {
-        true => "nothing is found".to_owned(),
-        false => format!("found by {}", named.join(", ")),
+    if named.is_empty() {
+        "nothing is found".to_owned()
+    } else {
+        format!("found by {}", named.join(", "))
     }
 }

@@ -367,9 +367,10 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     let (setting, kinds, left_out) = prepare(args)?;
     let length = args.length();
     let mut cluster = Cluster::start(&setting).await?;
-    let containers = match args.is_upgrade() && args.nodes > 0 {
-        true => Some(upgrade::Containers::start(&cluster).await?),
-        false => None,
+    let containers = if args.is_upgrade() && args.nodes > 0 {
+        Some(upgrade::Containers::start(&cluster).await?)
+    } else {
+        None
     };
     let shared = Rc::new(Shared::new(cluster.urls()));
     let observed = Rc::new(RefCell::new(Observed::default()));

@@ -234,9 +234,10 @@ async fn read(client: Client, seen: Rc<Seen>, serializable: bool) -> Result<()> 
         serializable,
         ..Default::default()
     };
-    let (count, slowest) = match serializable {
-        true => (&seen.reads, &seen.slowest_read),
-        false => (&seen.linearizable_reads, &seen.slowest_linearizable),
+    let (count, slowest) = if serializable {
+        (&seen.reads, &seen.slowest_read)
+    } else {
+        (&seen.linearizable_reads, &seen.slowest_linearizable)
     };
     while !seen.stopping.get() {
         let start = Instant::now();

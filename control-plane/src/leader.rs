@@ -135,15 +135,17 @@ impl Leader {
                     .boxed()
             }),
             self.task("resource-quota", term, || {
-                match chosen.runs("resourcequota-controller") {
-                    true => run_quota_controller(manager.clone(), self.reader.clone()).boxed(),
-                    false => std::future::pending().boxed(),
+                if chosen.runs("resourcequota-controller") {
+                    run_quota_controller(manager.clone(), self.reader.clone()).boxed()
+                } else {
+                    std::future::pending().boxed()
                 }
             }),
             self.task("role-aggregation", term, || {
-                match chosen.runs("clusterrole-aggregation-controller") {
-                    true => aggregate_cluster_roles(manager.clone(), self.reader.clone()).boxed(),
-                    false => std::future::pending().boxed(),
+                if chosen.runs("clusterrole-aggregation-controller") {
+                    aggregate_cluster_roles(manager.clone(), self.reader.clone()).boxed()
+                } else {
+                    std::future::pending().boxed()
                 }
             }),
         );

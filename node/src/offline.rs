@@ -42,9 +42,10 @@ pub(crate) struct Offline {
 
 /// The client for all that pods need of the API.
 pub(crate) fn client(config: &AgentConfig, masters: &kube::Client, store: &Store) -> kube::Client {
-    match config.self_fence {
-        true => masters.clone(),
-        false => node_offline::client(masters.clone(), store.clone(), config.offline.subscribe()),
+    if config.self_fence {
+        masters.clone()
+    } else {
+        node_offline::client(masters.clone(), store.clone(), config.offline.subscribe())
     }
 }
 

@@ -42,9 +42,12 @@ pub fn is_bad_block(error: &io::Error) -> bool {
 
 /// The error of reading a file of the log from its start.
 pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    move |error| match is_bad_block(&error) {
-        true => Damage::log(file, 0, error).into(),
-        false => OpenError::Log(error),
+    move |error| {
+        if is_bad_block(&error) {
+            Damage::log(file, 0, error).into()
+        } else {
+            OpenError::Log(error)
+        }
     }
 }
 

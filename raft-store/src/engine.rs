@@ -131,9 +131,10 @@ impl Engine {
         let db = match DB::open_cf_for_read_only(&options, path, families, false) {
             // The manifest lacks a family.
             Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
-                return match has_rows {
-                    true => Err(EngineError::Unreadable(error.into_string())),
-                    false => Ok(None),
+                return if has_rows {
+                    Err(EngineError::Unreadable(error.into_string()))
+                } else {
+                    Ok(None)
                 };
             }
             opened => opened.map_err(failed)?,

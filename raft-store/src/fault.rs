@@ -20,9 +20,10 @@ pub fn fail_cleaning() {
 
 /// Called before what cleaning removes is written.
 pub(crate) fn before_cleaning() -> io::Result<()> {
-    match CLEANING_FAILS.load(Ordering::Relaxed) {
-        true => Err(io::Error::from_raw_os_error(libc::EIO)),
-        false => Ok(()),
+    if CLEANING_FAILS.load(Ordering::Relaxed) {
+        Err(io::Error::from_raw_os_error(libc::EIO))
+    } else {
+        Ok(())
     }
 }
 

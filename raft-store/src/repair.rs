@@ -244,10 +244,11 @@ impl Repairs {
             (self.data_dir.state(), aside.join("state")),
         ] {
             fs::create_dir_all(&from)?;
-            match to.exists() {
+            if to.exists() {
                 // An earlier attempt has moved the old data, and this is what it received.
-                true => fs::remove_dir_all(from)?,
-                false => fs::rename(from, to)?,
+                fs::remove_dir_all(from)?
+            } else {
+                fs::rename(from, to)?
             }
         }
         aside

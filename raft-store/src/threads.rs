@@ -49,9 +49,10 @@ pub fn fail_writes(fail: bool) {
 
 /// Fails only on such a simulated disk.
 pub fn simulated_write() -> io::Result<()> {
-    match WRITES_FAIL.get() {
-        true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
-        false => Ok(()),
+    if WRITES_FAIL.get() {
+        Err(io::Error::from_raw_os_error(libc::ENOSPC))
+    } else {
+        Ok(())
     }
 }
 

@@ -296,9 +296,10 @@ fn settings_of_file(known: &KnownFlags, path: &Path) -> Result<(Vec<Setting>, Ve
             unknown.push(entry.name);
             continue;
         };
-        let value = match flag.is_time && entry.number {
-            true => format!("{}ns", entry.value),
-            false => entry.value,
+        let value = if flag.is_time && entry.number {
+            format!("{}ns", entry.value)
+        } else {
+            entry.value
         };
         settings.retain(|known: &Setting| known.name != flag.name);
         settings.push(setting(flag, value, Source::File(path.to_owned())));

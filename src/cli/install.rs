@@ -158,9 +158,10 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
         let mut values = Vec::new();
         for given in matches.get_raw(id).into_iter().flatten() {
             let is_inline = super::s3::inline_ca(given).is_some();
-            let given = match is_path && !given.is_empty() && given != "-" && !is_inline {
-                true => std::path::absolute(given)?.into_os_string(),
-                false => given.to_owned(),
+            let given = if is_path && !given.is_empty() && given != "-" && !is_inline {
+                std::path::absolute(given)?.into_os_string()
+            } else {
+                given.to_owned()
             };
             let value = Value::from(
                 given

@@ -231,11 +231,11 @@ impl<'c> Translation<'c> {
                 let why = "the default APIs of Kubernetes are served, and no others";
                 let mut items = value.unwrap_or_default().split(',').map(split);
                 // Alpha versions are off in any case.
-                match items.any(|(api, is_on)| is_false(is_on) && !api.contains("alpha")) {
-                    true => self
-                        .errors
-                        .push(format!("{origin}: {why}; deny an API with RBAC")),
-                    false => self.no_effect(origin, why),
+                if items.any(|(api, is_on)| is_false(is_on) && !api.contains("alpha")) {
+                    self.errors
+                        .push(format!("{origin}: {why}; deny an API with RBAC"))
+                } else {
+                    self.no_effect(origin, why)
                 }
             }
             Some(Effect::Needless(why)) => self.no_effect(origin, why),
@@ -249,9 +249,10 @@ impl<'c> Translation<'c> {
             self.no_effect(origin, "these are the defaults");
         }
         for why in rejections {
-            match why.ends_the_start() {
-                true => self.errors.push(format!("{origin}: {why}")),
-                false => self.no_effect(origin, why),
+            if why.ends_the_start() {
+                self.errors.push(format!("{origin}: {why}"))
+            } else {
+                self.no_effect(origin, why)
             }
         }
     }
@@ -294,9 +295,10 @@ impl<'c> Translation<'c> {
     }
 
     fn record_source(&mut self, origin: Origin<'_>, name: &str) {
-        let source = match origin.word.trim_start_matches('-') == name {
-            true => origin.file.map(str::to_owned),
-            false => Some(origin.to_string()),
+        let source = if origin.word.trim_start_matches('-') == name {
+            origin.file.map(str::to_owned)
+        } else {
+            Some(origin.to_string())
         };
         self.line
             .sources

@@ -29,9 +29,12 @@ fn cell(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let parts = words.join(" ").replace('|', "\\|");
     let parts = parts.split('`').zip([false, true].into_iter().cycle());
-    let escaped = parts.map(|(part, is_code)| match is_code {
-        true => part.to_owned(),
-        false => part.replace('<', "&lt;"),
+    let escaped = parts.map(|(part, is_code)| {
+        if is_code {
+            part.to_owned()
+        } else {
+            part.replace('<', "&lt;")
+        }
     });
     escaped.collect::<Vec<_>>().join("`")
 }

@@ -119,9 +119,10 @@ async fn rotate(cluster: &ClusterArgs, client: &Client) -> Result<()> {
             )),
         }
     }
-    match missed.is_empty() {
-        true => Ok(()),
-        false => bail!("failed on some masters: {}", missed.join("; ")),
+    if missed.is_empty() {
+        Ok(())
+    } else {
+        bail!("failed on some masters: {}", missed.join("; "));
     }
 }
 

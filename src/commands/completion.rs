@@ -111,9 +111,10 @@ async fn candidates(question: &Question) -> Result<Vec<String>> {
                 .namespace
                 .as_deref()
                 .unwrap_or(client.default_namespace());
-            let path = match is_namespaced {
-                true => format!("{path}/namespaces/{namespace}/{plural}"),
-                false => format!("{path}/{plural}"),
+            let path = if is_namespaced {
+                format!("{path}/namespaces/{namespace}/{plural}")
+            } else {
+                format!("{path}/{plural}")
             };
             let names = list(&client, &path).await?.into_iter();
             names.map(|name| format!("{prefix}{name}")).collect()

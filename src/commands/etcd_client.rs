@@ -11,9 +11,10 @@ pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
         !url.contains(','),
         "snapshot must be requested to one selected node, not multiple {url}"
     );
-    let url = match url.contains("://") {
-        true => url.to_owned(),
-        false => format!("http://{url}"),
+    let url = if url.contains("://") {
+        url.to_owned()
+    } else {
+        format!("http://{url}")
     };
     let mut endpoint = Channel::from_shared(url.clone()).context("--endpoints")?;
     if url.starts_with("https://") {

@@ -180,18 +180,18 @@ fn install_binary(service: Service) -> Result<&'static str> {
 /// Other variables of the file stay, such as those of a proxy.
 fn set_token(service: Service, token: Option<&str>) -> Result<()> {
     let file = service.environment_file();
-    let text = match file.exists() {
-        true => {
-            text_file::read(&file).with_context(|| format!("cannot read {}", file.display()))?
-        }
-        false => String::new(),
+    let text = if file.exists() {
+        text_file::read(&file).with_context(|| format!("cannot read {}", file.display()))?
+    } else {
+        String::new()
     };
     let others = text.lines().filter(|line| !line.starts_with(TOKEN));
     let mut text: String = others.flat_map(|line| [line, "\n"]).collect();
     text.extend(token.map(|token| format!("{TOKEN}{}\n", quoted(token.trim()))));
-    match text.is_empty() {
-        true => atomic_file::remove(&file)?,
-        false => atomic_file::write_private(&file, text)?,
+    if text.is_empty() {
+        atomic_file::remove(&file)?
+    } else {
+        atomic_file::write_private(&file, text)?
     }
     Ok(())
 }

@@ -89,11 +89,12 @@ pub async fn run(args: MemberArgs) -> Result<()> {
         MemberCommand::Remove { member } => {
             let before = list(&client).await?;
             let left = remove(&client, member).await?;
-            match before.has_witness() && !left.has_witness() {
-                true => println!("Witness {member} was removed, and its process exits."),
-                false => println!(
+            if before.has_witness() && !left.has_witness() {
+                println!("Witness {member} was removed, and its process exits.")
+            } else {
+                println!(
                     "Master {member} was removed, and its process exits. Delete its Node with `kubectl delete node`."
-                ),
+                )
             }
             left
         }

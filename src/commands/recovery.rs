@@ -48,9 +48,10 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
         }
         RecoveryCommand::Rejoin { join, token } => rejoin(&find()?, join, parse(token)?).await?,
     }
-    match find()?.is_service() {
-        true => println!("This master is ready."),
-        false => println!("Start `xebec server` with its usual flags."),
+    if find()?.is_service() {
+        println!("This master is ready.")
+    } else {
+        println!("Start `xebec server` with its usual flags.")
     }
     Ok(())
 }

@@ -574,9 +574,10 @@ fn control_plane_config(
         security: identified.security.options.clone(),
         write_kubeconfig: args.kubeconfig.file(),
         terminated_pod_gc_threshold: args.terminated_pod_gc_threshold,
-        controllers: match args.allocate_node_cidrs {
-            true => args.controllers.clone(),
-            false => args.controllers.clone().without_node_ipam(),
+        controllers: if args.allocate_node_cidrs {
+            args.controllers.clone()
+        } else {
+            args.controllers.clone().without_node_ipam()
         },
         scheduler: args.scheduler_config.clone().unwrap_or_default(),
         local_storage: !args.disable.contains(&Component::LocalStorage),

@@ -123,9 +123,10 @@ fn table(columns: [(&str, String); 4]) -> String {
         let width = title.len().max(value.len());
         line += &format!("{:-<1$}+", "", width + 2);
         titles += &format!(" {title:^width$} |");
-        row += &match value.bytes().all(|byte| byte.is_ascii_digit()) {
-            true => format!(" {value:>width$} |"),
-            false => format!(" {value:<width$} |"),
+        row += &if value.bytes().all(|byte| byte.is_ascii_digit()) {
+            format!(" {value:>width$} |")
+        } else {
+            format!(" {value:<width$} |")
         };
     }
     format!("{line}\n{titles}\n{line}\n{row}\n{line}")
@@ -139,9 +140,10 @@ fn human(bytes: u64) -> String {
         value /= 1000.0;
         unit += 1;
     }
-    match unit > 0 && value < 10.0 {
-        true => format!("{value:.1} {}", UNITS[unit]),
-        false => format!("{value:.0} {}", UNITS[unit]),
+    if unit > 0 && value < 10.0 {
+        format!("{value:.1} {}", UNITS[unit])
+    } else {
+        format!("{value:.0} {}", UNITS[unit])
     }
 }
 

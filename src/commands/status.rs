@@ -185,9 +185,10 @@ impl Status {
         let (masters, nodes, certificates, held_back) = tokio::join!(
             masters::ask(cluster, client),
             in_time(async {
-                match is_ready {
-                    true => nodes(client).await,
-                    false => nodes::list_cached(client).await,
+                if is_ready {
+                    nodes(client).await
+                } else {
+                    nodes::list_cached(client).await
                 }
             }),
             in_time(certificate::ask(client)),
@@ -214,11 +215,13 @@ impl Status {
     /// The value, or a problem in its place. A permission that the caller lacks is no problem of the cluster.
     fn unless_failed<T>(&mut self, part: &str, outcome: Result<T>) -> Option<T> {
         const FIX: &str = "see the other problems, and the master's log";
-        let record = |error| match is_forbidden(&error) {
-            true => self.notes.push(format!("You may not see the {part}.")),
-            false => self
-                .problems
-                .add("API", format_args!("{}. Fix: {FIX}", describe(&error))),
+        let record = |error| {
+            if is_forbidden(&error) {
+                self.notes.push(format!("You may not see the {part}."))
+            } else {
+                self.problems
+                    .add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
+            }
         };
         outcome.map_err(record).ok()
     }

@@ -95,9 +95,10 @@ pub async fn run(args: StoreArgs) -> Result<()> {
 async fn prepare_data_dir(args: &StoreArgs, config: &raft_store::Config) -> Result<()> {
     if args.state.force_new_cluster {
         let path = config.data_dir.clone();
-        let force = match args.state.accept_data_loss {
-            true => raft_store::force_new_cluster_accepting_loss,
-            false => raft_store::force_new_cluster,
+        let force = if args.state.accept_data_loss {
+            raft_store::force_new_cluster_accepting_loss
+        } else {
+            raft_store::force_new_cluster
         };
         tokio::task::spawn_blocking(move || force(&path)).await??;
     } else if args.state.accept_data_loss {
@@ -188,21 +189,23 @@ async fn serve(
 ) -> Result<JoinSet<Result<(), ServeError>>> {
     let mut servers = JoinSet::new();
     for (listener, metrics_only) in listeners {
-        let tls = match listener.tls {
-            true => Some(
+        let tls = if listener.tls {
+            Some(
                 tls.clone()
                     .context("an https URL needs --cert-file and --key-file")?,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         let (address, front) = (listener.address, front.clone());
         let bound = tokio::net::TcpListener::bind(address).await;
         let bound = bound.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(%address, tls = listener.tls, metrics_only, "serving etcd's v3 API");
         servers.spawn(async move {
-            match metrics_only {
-                true => front.serve_metrics(bound, tls).await,
-                false => front.serve(bound, tls).await,
+            if metrics_only {
+                front.serve_metrics(bound, tls).await
+            } else {
+                front.serve(bound, tls).await
             }
         });
     }

@@ -58,14 +58,15 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
     let vote = async {
         let mut heartbeat = Heartbeat::new(&store, &name, &folder, &health)?;
         let outcome = tokio::select! {
-            () = heartbeat.run(&quorum) => Ok(()),
-            refused = announce(&store, &name, &health, &quorum) => refused,
-            why = store.ended() => Err(match store.needs_repair() {
-                true => anyhow!(why),
-                false => anyhow!("{why}. To use this machine again, {JOIN_AGAIN}"),
-            }),
-            () = signals.received() => Ok(()),
-        };
+                    () = heartbeat.run(&quorum) => Ok(()),
+                    refused = announce(&store, &name, &health, &quorum) => refused,
+                    why = store.ended() => Err(if store.needs_repair() {
+        anyhow!(why)
+        } else {
+        anyhow!("{why}. To use this machine again, {JOIN_AGAIN}")
+                    }),
+                    () = signals.received() => Ok(()),
+                };
         notify_stopping();
         heartbeat.end().await;
         outcome

@@ -116,9 +116,10 @@ impl Change {
         let candidate = candidate.filter(|(_, address)| !is_link_local(*address))?;
         let before = before.filter(|(pending, _)| *pending == candidate);
         let polls = before.map_or(0, |(_, polls)| polls) + 1;
-        let needed = match self.interface.as_ref() == Some(&candidate.0) {
-            true => SAME_INTERFACE_POLLS,
-            false => OTHER_INTERFACE_POLLS,
+        let needed = if self.interface.as_ref() == Some(&candidate.0) {
+            SAME_INTERFACE_POLLS
+        } else {
+            OTHER_INTERFACE_POLLS
         };
         let address = candidate.1;
         self.pending = Some((candidate, polls));

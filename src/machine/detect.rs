@@ -28,12 +28,13 @@ impl Search {
 
     /// What the kernel would send from, and its interface.
     fn default_source(&self) -> Option<Assigned> {
-        let (any, anywhere): (IpAddr, IpAddr) = match self.is_ipv6 {
-            true => (
+        let (any, anywhere): (IpAddr, IpAddr) = if self.is_ipv6 {
+            (
                 Ipv6Addr::UNSPECIFIED.into(),
                 [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into(),
-            ),
-            false => (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into()),
+            )
+        } else {
+            (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into())
         };
         let socket = UdpSocket::bind((any, 0)).ok()?;
         socket.connect((anywhere, 9)).ok()?;

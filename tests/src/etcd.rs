@@ -217,9 +217,10 @@ impl StoreProcess {
             flags.push(format!("--listen-peer-urls={peer}"));
             flags.push(format!("--initial-advertise-peer-urls={peer}"));
             flags.push(initial.clone());
-            let folder = match processes.is_empty() {
-                true => directory.path().to_owned(),
-                false => directory.path().join(name),
+            let folder = if processes.is_empty() {
+                directory.path().to_owned()
+            } else {
+                directory.path().join(name)
             };
             std::fs::create_dir_all(&folder)?;
             processes.push(spawn(program, &folder, *port, &flags)?);

@@ -114,9 +114,10 @@ pub async fn run(setting: &Setting, name: &'static str, kind: Kind) -> Result<Ro
         elapsed,
         used,
         latency: None,
-        reference: match is_protobuf {
-            true => (0.0, 0.0),
-            false => (57_000.0, 0.04),
+        reference: if is_protobuf {
+            (0.0, 0.0)
+        } else {
+            (57_000.0, 0.04)
         },
     })
 }

@@ -53,15 +53,16 @@ mod tests {
             invoke,
             done,
             call: Call::Transaction(Default::default()),
-            outcome: match is_answered {
-                true => Outcome::Done {
+            outcome: if is_answered {
+                Outcome::Done {
                     revision: 1,
                     succeeded: true,
                     seen: Vec::new(),
-                },
-                false => Outcome::Unknown {
+                }
+            } else {
+                Outcome::Unknown {
                     error: String::new(),
-                },
+                }
             },
         };
         for (calls, want) in [

@@ -79,9 +79,10 @@ fn message<'a>(
         let event = expected.next();
         let event =
             event.ok_or_else(|| anyhow!("got revision {}, history has no more", mark.revision))?;
-        let before = match prev_kv {
-            true => states.at(event.key, event.revision - 1),
-            false => None,
+        let before = if prev_kv {
+            states.at(event.key, event.revision - 1)
+        } else {
+            None
         };
         let wanted = Mark::of(event, before);
         if wanted != *mark {

@@ -146,15 +146,16 @@ mod tests {
     use crate::history::{Call, Key, Operation, Outcome, Space, Transaction};
 
     fn write(done: Nanos, answered: bool) -> Operation {
-        let outcome = match answered {
-            true => Outcome::Done {
+        let outcome = if answered {
+            Outcome::Done {
                 revision: 1,
                 succeeded: true,
                 seen: Vec::new(),
-            },
-            false => Outcome::Unknown {
+            }
+        } else {
+            Outcome::Unknown {
                 error: "lost".to_owned(),
-            },
+            }
         };
         Operation {
             client: 0,

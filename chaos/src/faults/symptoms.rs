@@ -139,12 +139,13 @@ impl Expected {
 
 /// A master's `/readyz` or an agent's `/healthz`; none if it does not answer.
 async fn health(cluster: &Cluster, host: usize) -> Option<String> {
-    let url = match host < cluster.members.len() {
-        true => format!(
+    let url = if host < cluster.members.len() {
+        format!(
             "https://{}:{API_PORT}/readyz?verbose",
             cluster.address(host)
-        ),
-        false => AGENT_HEALTH.to_owned(),
+        )
+    } else {
+        AGENT_HEALTH.to_owned()
     };
     let script = format!("curl --silent --insecure --noproxy '*' --max-time 5 '{url}'");
     shell(cluster, host, &script).await.ok()

@@ -82,12 +82,13 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<()> {
         fs::remove_file(to)?;
     }
     // RocksDB never changes such a file.
-    match from
+    if from
         .extension()
         .is_some_and(|end| end == "sst" || end == "blob")
     {
-        true => fs::hard_link(from, to)?,
-        false => drop(fs::copy(from, to)?),
+        fs::hard_link(from, to)?
+    } else {
+        drop(fs::copy(from, to)?)
     }
     Ok(())
 }

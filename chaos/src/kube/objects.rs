@@ -60,20 +60,22 @@ async fn one(masters: &mut Masters, key: Key) {
         .filter(|_| conditional)
         .map_or(String::new(), |seen| seen.mod_revision.to_string());
     let transaction = Transaction {
-        conditions: match conditional {
-            true => vec![Condition {
+        conditions: if conditional {
+            vec![Condition {
                 key,
                 value: seen.map(|seen| seen.value),
                 by: By::Value,
-            }],
-            false => Vec::new(),
+            }]
+        } else {
+            Vec::new()
         },
         writes: vec![(key, Some(value.clone()))],
         ..Default::default()
     };
-    let (method, path) = match create {
-        true => (Method::POST, PATH.to_owned()),
-        false => (Method::PUT, format!("{PATH}/{}", name(key))),
+    let (method, path) = if create {
+        (Method::POST, PATH.to_owned())
+    } else {
+        (Method::PUT, format!("{PATH}/{}", name(key)))
     };
     let body = object(&version).to_string();
     let request = (method, path.as_str(), body.as_str());

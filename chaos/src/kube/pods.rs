@@ -59,12 +59,11 @@ pub async fn create(api: &mut Api) -> Result<()> {
 pub async fn change(mut masters: Masters) {
     while !masters.stopping() {
         let (_, resource, name) = *masters.random.pick(&WORKLOADS);
-        let patch = match masters.random.percent(50) {
-            true => json!({"spec": {"replicas": masters.random.between(1, MAX_REPLICAS)}}),
-            false => {
-                let revision = masters.kube.shared.value();
-                json!({"spec": {"template": {"metadata": {"annotations": {"revision": &*revision}}}}})
-            }
+        let patch = if masters.random.percent(50) {
+            json!({"spec": {"replicas": masters.random.between(1, MAX_REPLICAS)}})
+        } else {
+            let revision = masters.kube.shared.value();
+            json!({"spec": {"template": {"metadata": {"annotations": {"revision": &*revision}}}}})
         };
         // Whether it was taken shows in the end.
         let _ = masters

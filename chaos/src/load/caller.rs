@@ -128,9 +128,10 @@ impl Caller {
         conditions: Vec<Condition>,
         writes: Vec<(Key, Option<Value>)>,
     ) -> Option<bool> {
-        let reads = match conditions.is_empty() {
-            true => Vec::new(),
-            false => writes.iter().map(|(key, _)| *key).collect(),
+        let reads = if conditions.is_empty() {
+            Vec::new()
+        } else {
+            writes.iter().map(|(key, _)| *key).collect()
         };
         let transaction = Transaction {
             conditions,

@@ -23,9 +23,10 @@ code,pre{font:13px/1.4 ui-monospace,monospace;overflow-wrap:anywhere;white-space
 /// `command` runs the same schedule again.
 pub fn page(run: &Run, command: &str) -> String {
     let statistics = Statistics::of(run);
-    let (class, verdict) = match run.holds() {
-        true => ("good", "Everything holds"),
-        false => ("bad", "What was promised does not hold"),
+    let (class, verdict) = if run.holds() {
+        ("good", "Everything holds")
+    } else {
+        ("bad", "What was promised does not hold")
     };
     let mut out = format!(
         "<!doctype html><html lang=en><meta charset=utf-8>\

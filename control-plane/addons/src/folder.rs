@@ -166,9 +166,10 @@ fn read(path: &Path) -> Result<Manifest, ManifestError> {
         return Err(ManifestError::TooLarge);
     }
     let manifest = Manifest::parse(&text_file::read(path)?)?;
-    match has_writer(&path.canonicalize()?) {
-        true => Err(ManifestError::BeingWritten),
-        false => Ok(manifest),
+    if has_writer(&path.canonicalize()?) {
+        Err(ManifestError::BeingWritten)
+    } else {
+        Ok(manifest)
     }
 }
 

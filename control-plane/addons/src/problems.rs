@@ -55,9 +55,10 @@ impl Problems {
             );
         }
         let messages: Vec<_> = lasting.iter().map(|(_, message)| message.clone()).collect();
-        match messages.is_empty() {
-            true => check.pass(),
-            false => check.fail(abridged(&messages, " | ")),
+        if messages.is_empty() {
+            check.pass()
+        } else {
+            check.fail(abridged(&messages, " | "))
         }
         self.reported = lasting;
         !new.is_empty()

@@ -108,9 +108,10 @@ pub async fn save(client: &Client, addon: &mut Addon) -> Result<(), Status> {
         },
     });
     let all = format!("/api/v1/namespaces/{NAMESPACE}/secrets");
-    let (verb, path) = match addon.resource_version.is_empty() {
-        true => (Verb::Post, all),
-        false => (Verb::Put, format!("{all}/{name}")),
+    let (verb, path) = if addon.resource_version.is_empty() {
+        (Verb::Post, all)
+    } else {
+        (Verb::Put, format!("{all}/{name}"))
     };
     let saved = client
         .raw(verb, path, "application/json", secret.to_string().into())

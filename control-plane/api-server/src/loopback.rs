@@ -87,9 +87,10 @@ impl Backend for Loopback {
         };
         let core = self.core()?;
         let body = succeeded(core.handle(request).await?).await?;
-        match core.aggregator.is_remote(path) {
-            true => body.collect_within(aggregator::RESPONSE_BYTES_LIMIT).await,
-            false => body.collect().await,
+        if core.aggregator.is_remote(path) {
+            body.collect_within(aggregator::RESPONSE_BYTES_LIMIT).await
+        } else {
+            body.collect().await
         }
     }
 
@@ -132,13 +133,14 @@ impl Feed {
         } = self;
         let mut restarted = None;
         let mut watch = match watch {
-            Some(mut watch) => match std::future::poll_fn(|cx| watch.poll_more(cx)).await {
-                true => watch,
-                false => {
+            Some(mut watch) => {
+                if std::future::poll_fn(|cx| watch.poll_more(cx)).await {
+                    watch
+                } else {
                     restarted = Some(RawEvent::Restarted);
                     everything(&caches, &cache).await?
                 }
-            },
+            }
             None => everything(&caches, &cache).await?,
         };
         let changes: Vec<_> = std::iter::from_fn(|| watch.next_change()).collect();

@@ -120,9 +120,10 @@ impl Core {
             record.conclude(&mut outcome, is_stream);
             outcome
         };
-        match is_heavy {
-            true => self.heavy.run(conclude).await,
-            false => conclude.await,
+        if is_heavy {
+            self.heavy.run(conclude).await
+        } else {
+            conclude.await
         }
     }
 
@@ -247,9 +248,10 @@ impl Core {
         body: RequestBody,
     ) -> BoxFuture<'static, Result<Response, Status>> {
         let work = async move {
-            match cx.info.is_resource {
-                true => verbs::run(&self, cx, body).await,
-                false => nonresource::run(&self, cx, body).await,
+            if cx.info.is_resource {
+                verbs::run(&self, cx, body).await
+            } else {
+                nonresource::run(&self, cx, body).await
             }
         };
         Box::pin(work.in_current_span())
@@ -268,9 +270,10 @@ impl Core {
         let seats = self.wait_for_seats(&cx, classified, 0).await?;
         let is_heavy = is_watch && work_estimator::is_heavy(self, &cx, 0);
         let work = self.clone().owned(cx, body);
-        let mut response = match is_heavy {
-            true => seats::holding(seats, self.heavy.run(work)).await?,
-            false => seats::holding(seats, work).await?,
+        let mut response = if is_heavy {
+            seats::holding(seats, self.heavy.run(work)).await?
+        } else {
+            seats::holding(seats, work).await?
         };
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             if let Some(connection) = connection {
@@ -280,9 +283,10 @@ impl Core {
         }
         response.body = match response.body {
             ResponseBody::Stream(stream) => {
-                let stream = match is_heavy {
-                    true => self.heavy.stream(stream),
-                    false => stream,
+                let stream = if is_heavy {
+                    self.heavy.stream(stream)
+                } else {
+                    stream
                 };
                 let counted = stream.inspect(move |_| {
                     let _ends_with_the_stream = &seat;

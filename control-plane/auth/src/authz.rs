@@ -180,9 +180,10 @@ impl Authorizer for Authorization {
 }
 
 fn outcome(user: &UserInfo, query: &AccessQuery<'_>, decision: &Decision) -> Result<(), Status> {
-    match decision.is_allowed() {
-        true => Ok(()),
-        false => Err(denied(user, query, &decision.reason)),
+    if decision.is_allowed() {
+        Ok(())
+    } else {
+        Err(denied(user, query, &decision.reason))
     }
 }
 

@@ -29,9 +29,10 @@ impl<'s> Environment<'s> {
     /// For the root of a resource, give the schema as a [`Resource`](crate::Resource). None where a schema has no type.
     pub fn for_rule(schema: &'s dyn Schema, optional_old_self: bool) -> Option<Environment<'s>> {
         let own = Type::of(schema)?;
-        let old = match optional_old_self {
-            true => Type::optional(own.clone()),
-            false => own.clone(),
+        let old = if optional_old_self {
+            Type::optional(own.clone())
+        } else {
+            own.clone()
         };
         let environment = Environment {
             root: Some(schema),

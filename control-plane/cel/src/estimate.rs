@@ -314,9 +314,10 @@ impl<'c, 's> Estimator<'c, 's> {
         };
         let key = range.elements.map(|elements| elements.key);
         let value = range.elements.map(|elements| elements.value);
-        let (keys, values) = match is_list {
-            true => (Step::Indices, Step::Items),
-            false => (Step::Keys, Step::Values),
+        let (keys, values) = if is_list {
+            (Step::Indices, Step::Items)
+        } else {
+            (Step::Keys, Step::Values)
         };
         match &fold.second {
             Some(second) => {

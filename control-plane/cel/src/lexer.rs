@@ -141,9 +141,10 @@ impl<'t> Lexer<'t> {
         if first == '`' {
             let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-/ ".contains(&byte);
             let length = count(&rest[1..], allowed);
-            return match length > 0 && rest[1 + length..].starts_with('`') {
-                true => Ok((TokenKind::QuotedName, length + 2)),
-                false => Err(1 + length),
+            return if length > 0 && rest[1 + length..].starts_with('`') {
+                Ok((TokenKind::QuotedName, length + 2))
+            } else {
+                Err(1 + length)
             };
         }
         match PUNCTUATION.iter().find(|sign| rest.starts_with(**sign)) {
@@ -167,9 +168,12 @@ fn digits(text: &str) -> usize {
 }
 
 fn number(text: &str) -> (TokenKind, usize) {
-    let unsigned = |length: usize| match text[length..].starts_with(['u', 'U']) {
-        true => (TokenKind::Uint, length + 1),
-        false => (TokenKind::Int, length),
+    let unsigned = |length: usize| {
+        if text[length..].starts_with(['u', 'U']) {
+            (TokenKind::Uint, length + 1)
+        } else {
+            (TokenKind::Int, length)
+        }
     };
     if let Some(hex) = text.strip_prefix("0x") {
         let length = count(hex, |byte| byte.is_ascii_hexdigit());
@@ -188,9 +192,10 @@ fn number(text: &str) -> (TokenKind, usize) {
         let exponent = digits(&exponent[sign..]);
         length += if exponent > 0 { 1 + sign + exponent } else { 0 };
     }
-    match length == whole {
-        true => unsigned(length),
-        false => (TokenKind::Float, length),
+    if length == whole {
+        unsigned(length)
+    } else {
+        (TokenKind::Float, length)
     }
 }
 

@@ -179,9 +179,10 @@ fn without_volume(
         }),
         provisioner => provisioner.is_some() && !former.is_retained,
     };
-    match is_gone {
-        true => ClaimData::Gone,
-        false => ClaimData::Unavailable { volume },
+    if is_gone {
+        ClaimData::Gone
+    } else {
+        ClaimData::Unavailable { volume }
     }
 }
 

@@ -147,9 +147,10 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
     /// For how long keys have waited while none was taken.
     pub fn stalled_for(&self) -> Duration {
         let state = self.0.0.lock();
-        match state.ready.is_empty() {
-            true => Duration::ZERO,
-            false => state.moved.elapsed(),
+        if state.ready.is_empty() {
+            Duration::ZERO
+        } else {
+            state.moved.elapsed()
         }
     }
 

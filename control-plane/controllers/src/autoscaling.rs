@@ -204,9 +204,10 @@ impl Autoscaling {
                     down_window: window(&self.context.options.autoscaling),
                 };
                 let desired = self.hold(key, current, recommended, bounds, report);
-                let why = match recommended < current {
-                    true => "All metrics below target".to_owned(),
-                    false => format!("{metric} above target"),
+                let why = if recommended < current {
+                    "All metrics below target".to_owned()
+                } else {
+                    format!("{metric} above target")
                 };
                 (desired, why, Some(metrics))
             }

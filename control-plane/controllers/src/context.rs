@@ -91,8 +91,9 @@ pub(crate) fn until(now: Timestamp, at: Timestamp) -> Duration {
 /// A time plus a duration, where users choose either. It stops at the ends of the calendar.
 pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
     time.checked_add(duration)
-        .unwrap_or(match duration.is_negative() {
-            true => Timestamp::MIN,
-            false => Timestamp::MAX,
+        .unwrap_or(if duration.is_negative() {
+            Timestamp::MIN
+        } else {
+            Timestamp::MAX
         })
 }

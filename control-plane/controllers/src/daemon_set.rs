@@ -117,9 +117,10 @@ impl Controller for DaemonSetController {
         let hash = revision_hash(&current).to_owned();
         let acts = self.expectations.satisfied(key);
         let started = self.context.now();
-        let acted = match acts {
-            true => self.update_pods(key, &set, &selector, &hash).await,
-            false => Ok(()),
+        let acted = if acts {
+            self.update_pods(key, &set, &selector, &hash).await
+        } else {
+            Ok(())
         };
         // The status is written even if pods could not be made, for example under a quota.
         let pods = self.pods(&set, &selector).await?;
@@ -229,14 +230,15 @@ impl DaemonSetController {
                 self.queue.add_after(key.clone(), wait);
                 continue;
             }
-            let (event_type, reason, kind, action) = match has_failed {
-                true => (EventType::Warning, "FailedDaemonPod", "failed", "kill"),
-                false => (
+            let (event_type, reason, kind, action) = if has_failed {
+                (EventType::Warning, "FailedDaemonPod", "failed", "kill")
+            } else {
+                (
                     EventType::Normal,
                     "SucceededDaemonPod",
                     "succeeded",
                     "delete",
-                ),
+                )
             };
             let (namespace, name) = (pod.namespace(), pod.name());
             let message = format!(

@@ -137,11 +137,12 @@ impl GarbageCollector {
             return self.objects.delete(object, &latest, policy).await;
         }
         self.keep_references(object, &latest, kept).await?;
-        match holds.contains(&Hold::Unwatched) {
-            true => Err(Error::NotReady(format!(
+        if holds.contains(&Hold::Unwatched) {
+            Err(Error::NotReady(format!(
                 "an owner of {object} is not watched yet"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

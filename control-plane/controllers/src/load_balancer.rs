@@ -360,9 +360,10 @@ impl LoadBalancers {
             service = self
                 .patch_status(&service, json!({"status": status}))
                 .await?;
-            let (kind, reason) = match desired.addresses.is_empty() {
-                true => (EventType::Warning, desired.reason),
-                false => (EventType::Normal, "EnsuredLoadBalancer"),
+            let (kind, reason) = if desired.addresses.is_empty() {
+                (EventType::Warning, desired.reason)
+            } else {
+                (EventType::Normal, "EnsuredLoadBalancer")
             };
             self.context
                 .recorder

@@ -194,9 +194,10 @@ impl NodeIpam {
         }
         let options = &self.context.options;
         let found = lacking.into_iter().map(|(range, cluster)| {
-            let prefix = match cluster.address.is_ipv4() {
-                true => options.node_cidr_mask_ipv4,
-                false => options.node_cidr_mask_ipv6,
+            let prefix = if cluster.address.is_ipv4() {
+                options.node_cidr_mask_ipv4
+            } else {
+                options.node_cidr_mask_ipv6
             };
             blocks.find(range, cluster, prefix)
         });

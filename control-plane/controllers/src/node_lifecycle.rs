@@ -153,9 +153,10 @@ impl Controller for NodeLifecycle {
             recorder.record_for(&node, EventType::Normal, "NodeNotReady", message);
         }
         // A node that reports NotReady still reports on its pods.
-        let marked = match is_silent && !health.are_pods_marked {
-            true => self.mark_pods_not_ready(&node).await,
-            false => Ok(()),
+        let marked = if is_silent && !health.are_pods_marked {
+            self.mark_pods_not_ready(&node).await
+        } else {
+            Ok(())
         };
         if let Some(known) = self.known.lock().get_mut(&key.name) {
             known.was_ready = Some(ready == Some("True"));

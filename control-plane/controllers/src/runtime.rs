@@ -95,9 +95,10 @@ async fn report(check: &Check, controllers: &Health, informers: &Health) {
         let (own, shared) = (controllers.problems(), informers.problems());
         let all = own.iter().chain(&shared);
         let causes: Vec<_> = all.map(|p| format!("{}: {}", p.check, p.cause)).collect();
-        match causes.is_empty() {
-            true => check.pass(),
-            false => check.fail(causes.join("; ")),
+        if causes.is_empty() {
+            check.pass()
+        } else {
+            check.fail(causes.join("; "))
         }
         tokio::select! {
             () = controllers.changed_from(&own) => {}
@@ -164,9 +165,10 @@ async fn work(
     while let Some(key) = queue.next().await {
         let span = tracing::info_span!("reconcile", controller = row.name, %key);
         let reconciled = reconcile(row, controller.as_ref(), &panics, &key);
-        match reconciled.instrument(span).await {
-            true => queue.forget(&key),
-            false => queue.retry(key.clone()),
+        if reconciled.instrument(span).await {
+            queue.forget(&key)
+        } else {
+            queue.retry(key.clone())
         }
         queue.done(&key);
     }

@@ -108,9 +108,10 @@ impl ServiceCidrs {
         if range.has_finalizer(FINALIZER) == wanted {
             return Ok(());
         }
-        let field = match wanted {
-            true => "finalizers",
-            false => "$deleteFromPrimitiveList/finalizers",
+        let field = if wanted {
+            "finalizers"
+        } else {
+            "$deleteFromPrimitiveList/finalizers"
         };
         let patch = json!({"metadata": {"uid": range.uid(), field: [FINALIZER]}});
         self.patch(range, "", Patch::Strategic(patch)).await

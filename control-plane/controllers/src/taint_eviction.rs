@@ -85,9 +85,10 @@ fn is_evicted(pod: &Pod) -> bool {
 
 /// A time that passed well before this leader began passed without any leader: its nodes get five minutes to come back.
 fn after_outage(at: Timestamp, started: Timestamp) -> Timestamp {
-    match at < started - HANDOVER {
-        true => started + SignedDuration::from_mins(5),
-        false => at,
+    if at < started - HANDOVER {
+        started + SignedDuration::from_mins(5)
+    } else {
+        at
     }
 }
 

@@ -38,9 +38,10 @@ impl Allocation {
 
     /// A level gets back what it has lent as soon as it has needed it.
     fn floor(&self) -> f64 {
-        match self.is_exempt {
-            true => self.demand.high_watermark.max(self.lower),
-            false => self.demand.high_watermark.min(self.nominal).max(self.lower),
+        if self.is_exempt {
+            self.demand.high_watermark.max(self.lower)
+        } else {
+            self.demand.high_watermark.min(self.nominal).max(self.lower)
         }
     }
 
@@ -68,9 +69,10 @@ pub(crate) fn allocate(levels: &mut [&mut Allocation]) -> f64 {
     let (mut fraction, mut too_much) = (0.0, if left > floor { all } else { 0.0 });
     for _ in 0..f64::MANTISSA_DIGITS {
         let middle = f64::midpoint(fraction, too_much);
-        match sum(false, &|level| level.at(middle)) > all {
-            true => too_much = middle,
-            false => fraction = middle,
+        if sum(false, &|level| level.at(middle)) > all {
+            too_much = middle;
+        } else {
+            fraction = middle;
         }
     }
     for level in levels {

@@ -190,9 +190,10 @@ impl QueueSet {
             .shortest_queue(request.flow)
             .ok_or(Rejection::ConcurrencyLimit)?;
         let length = self.queues.get(&index).map_or(0, |q| q.waiting.len());
-        match length < self.limits.queuing.length_limit || request.flow.is_loopback {
-            true => Ok(Some(index)),
-            false => Err(Rejection::QueueFull),
+        if length < self.limits.queuing.length_limit || request.flow.is_loopback {
+            Ok(Some(index))
+        } else {
+            Err(Rejection::QueueFull)
         }
     }
 

@@ -83,9 +83,10 @@ impl SchemaSpec {
 impl Rule {
     fn matches(&self, request: &RequestDigest<'_>) -> bool {
         self.subjects.iter().any(|subject| subject.matches(request))
-            && match request.is_resource {
-                true => self.resource_rules.iter().any(|r| r.matches(request)),
-                false => self.non_resource_rules.iter().any(|r| r.matches(request)),
+            && if request.is_resource {
+                self.resource_rules.iter().any(|r| r.matches(request))
+            } else {
+                self.non_resource_rules.iter().any(|r| r.matches(request))
             }
     }
 }

@@ -70,9 +70,10 @@ pub(crate) async fn purge(caller: &mut Caller<'_>) -> Result<Purged, Status> {
     caller.require("deletecollection", CHANGES, "").await?;
     let selection = Selection::of(caller).await?.with_earlier_namespaces();
     let matches = |entry: &Entry| selection.matches(entry);
-    let changes = match caller.query.dry_run {
-        true => selection.scan().collect(matches).await?.len(),
-        false => selection.scan().delete(matches).await?,
+    let changes = if caller.query.dry_run {
+        selection.scan().collect(matches).await?.len()
+    } else {
+        selection.scan().delete(matches).await?
     };
     Ok(Purged { changes })
 }

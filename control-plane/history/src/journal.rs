@@ -92,9 +92,10 @@ impl Entry {
 }
 
 fn states_key(is_secret: bool, suffix: &str) -> Bytes {
-    match is_secret {
-        true => [HISTORY_SECRETS_PREFIX, suffix].concat().into(),
-        false => [PREFIX, "objects/", suffix].concat().into(),
+    if is_secret {
+        [HISTORY_SECRETS_PREFIX, suffix].concat().into()
+    } else {
+        [PREFIX, "objects/", suffix].concat().into()
     }
 }
 

@@ -57,12 +57,13 @@ impl History {
         let mut trimmed_to = u64::MAX;
         loop {
             let left = self.measure_space();
-            match left != Space::Enough && !is_off {
-                true => space.fail(format_args!(
+            if left != Space::Enough && !is_off {
+                space.fail(format_args!(
                     "changes are not recorded: {}",
                     Pause::LowSpace
-                )),
-                false => space.pass(),
+                ))
+            } else {
+                space.pass()
             }
             if std::mem::take(&mut clock).has_stepped() {
                 next_expiry = Instant::now() + distrust;

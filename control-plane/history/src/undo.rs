@@ -121,9 +121,10 @@ impl<'a> Undo<'a> {
                 visible.push(target);
             }
         }
-        let claim_owners = match visible.iter().any(|target| target.goal == Goal::Delete) {
-            true => reactions::claim_owners(caller.host),
-            false => HashSet::new(),
+        let claim_owners = if visible.iter().any(|target| target.goal == Goal::Delete) {
+            reactions::claim_owners(caller.host)
+        } else {
+            HashSet::new()
         };
         let stages = targets::stages(visible);
         let positions = stages.iter().enumerate().flat_map(|(stage, targets)| {

@@ -200,9 +200,10 @@ pub fn apply<T: ObjectType>(
         managers = first_owners(writer, &old)?;
     }
     let nothing = FieldSet::default();
-    let may_take = match force {
-        true => ConflictPolicy::All,
-        false => ConflictPolicy::Only(&nothing),
+    let may_take = if force {
+        ConflictPolicy::All
+    } else {
+        ConflictPolicy::Only(&nothing)
     };
     let mut applied = try_apply(writer, &old, config, &managers, may_take);
     if writer.manager == "kubectl" {

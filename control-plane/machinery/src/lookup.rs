@@ -41,9 +41,10 @@ pub fn same(one: &Value, other: &Value) -> bool {
         (Value::Object(one), Value::Object(other)) => {
             one.len() == other.len()
                 && one.iter().zip(other).all(|((key, value), (place, found))| {
-                    let found = match key == place {
-                        true => Some(found),
-                        false => member(other, key),
+                    let found = if key == place {
+                        Some(found)
+                    } else {
+                        member(other, key)
                     };
                     found.is_some_and(|found| same(value, found))
                 })

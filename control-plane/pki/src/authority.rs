@@ -171,9 +171,10 @@ impl Authority {
         let from = time(ca.validity().not_before.timestamp());
         let until = time(ca.validity().not_after.timestamp());
         let now = time(unix_seconds(now) as i64);
-        match (from..=until).contains(&now) {
-            true => Ok(()),
-            false => Err(PkiError::CaNotValid { from, until, now }),
+        if (from..=until).contains(&now) {
+            Ok(())
+        } else {
+            Err(PkiError::CaNotValid { from, until, now })
         }
     }
 

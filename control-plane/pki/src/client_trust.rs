@@ -105,9 +105,10 @@ impl ClientTrust {
 
 fn verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<TrustedCas>, PkiError> {
     let cas = TrustedCas::new(cas.iter().cloned()).at_any_time();
-    match cas.is_empty() {
-        true => Err(rustls::Error::General("no CA certificate can be parsed".into()).into()),
-        false => Ok(Arc::new(cas)),
+    if cas.is_empty() {
+        Err(rustls::Error::General("no CA certificate can be parsed".into()).into())
+    } else {
+        Ok(Arc::new(cas))
     }
 }
 

@@ -65,13 +65,14 @@ impl KeySet {
     fn read<T: AsRef<str>>(pems: &[T]) -> Result<Self, KeyError> {
         let keys = pems.iter().map(|pem| SigningKey::from_pem(pem.as_ref()));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
-        match keys.is_empty() {
-            true => Err(KeyError::None),
-            false => Ok(Self {
+        if keys.is_empty() {
+            Err(KeyError::None)
+        } else {
+            Ok(Self {
                 keys,
                 verified: VerifiedTokens::default(),
                 signed: RwLock::default(),
-            }),
+            })
         }
     }
 }
@@ -218,9 +219,10 @@ impl SigningKey {
 
     fn from_public_pem(pem: &str) -> Result<Self, KeyError> {
         let public = SubjectPublicKeyInfo::from_pem(pem)?;
-        let (algorithm, verifying) = match public.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
-            true => (Algorithm::ES256, DecodingKey::from_ec_pem(pem.as_bytes())?),
-            false => (Algorithm::RS256, DecodingKey::from_rsa_pem(pem.as_bytes())?),
+        let (algorithm, verifying) = if public.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
+            (Algorithm::ES256, DecodingKey::from_ec_pem(pem.as_bytes())?)
+        } else {
+            (Algorithm::RS256, DecodingKey::from_rsa_pem(pem.as_bytes())?)
         };
         Self::new(algorithm, None, verifying, public.subject_public_key_info())
     }

@@ -67,9 +67,10 @@ impl Shared {
         };
         let mut stopwatch = Stopwatch::start(pod);
         // The pod may have gone before its end could be noted.
-        let done = match self.still_waits(pod) {
-            true => end.run_until_cancelled(run).await,
-            false => None,
+        let done = if self.still_waits(pod) {
+            end.run_until_cancelled(run).await
+        } else {
+            None
         };
         stopwatch.lap("PreBind", done == Some(Ok(())));
         self.ends.lock().remove(&pod.uid);

@@ -116,9 +116,10 @@ impl Shared {
         state.change(|state| {
             state.queue.remove(key);
             let was_nominated = state.cluster.nominated.remove(key);
-            match state.cluster.remove_pod(key) || was_nominated {
-                true => ClusterEvents::POD_DELETED,
-                false => ClusterEvents::NONE,
+            if state.cluster.remove_pod(key) || was_nominated {
+                ClusterEvents::POD_DELETED
+            } else {
+                ClusterEvents::NONE
             }
         });
     }
@@ -147,9 +148,10 @@ impl Shared {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
             state.cluster.add_pod(info, node);
-            let mut events = match was_there {
-                true => ClusterEvents::NONE,
-                false => ClusterEvents::POD_ASSIGNED,
+            let mut events = if was_there {
+                ClusterEvents::NONE
+            } else {
+                ClusterEvents::POD_ASSIGNED
             };
             if was_there && !same_labels {
                 events = events.or(ClusterEvents::POD_LABELS);

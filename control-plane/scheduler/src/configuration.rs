@@ -55,9 +55,10 @@ impl Configuration {
         let document: Document = config_files::single_document(text)?;
         let mut errors = Vec::new();
         let configuration = read(document, &mut errors);
-        match errors.is_empty() {
-            true => Ok(configuration),
-            false => Err(ConfigurationError::Invalid(errors)),
+        if errors.is_empty() {
+            Ok(configuration)
+        } else {
+            Err(ConfigurationError::Invalid(errors))
         }
     }
 }

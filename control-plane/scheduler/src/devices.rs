@@ -84,9 +84,10 @@ fn claim_changed(cluster: &mut Cluster, change: &Change<ResourceClaim>) -> Clust
     cluster
         .woken
         .extend(pods.map(|pod| (pod, ClusterEvents::DEVICES)));
-    match frees {
-        true => ClusterEvents::DEVICES,
-        false => ClusterEvents::NONE,
+    if frees {
+        ClusterEvents::DEVICES
+    } else {
+        ClusterEvents::NONE
     }
 }
 

@@ -47,9 +47,10 @@ impl Images {
     pub fn nodes_with(&self, image: &str) -> Option<&HashMap<NodeId, i64>> {
         // A name without a tag means the tag `latest`.
         let has_tag = image.rfind(':') > image.rfind('/');
-        match has_tag {
-            true => self.0.get(image),
-            false => self.0.get(&format!("{image}:latest")),
+        if has_tag {
+            self.0.get(image)
+        } else {
+            self.0.get(&format!("{image}:latest"))
         }
     }
 }

@@ -131,9 +131,10 @@ impl Queue {
                 ungated: now,
             },
         };
-        match is_gated {
-            true => self.insert(waiting, SubQueue::Gated, event),
-            false => self.make_ready(waiting, event),
+        if is_gated {
+            self.insert(waiting, SubQueue::Gated, event)
+        } else {
+            self.make_ready(waiting, event)
         }
     }
 
@@ -268,9 +269,10 @@ impl Queue {
         let Some((waiting, _)) = self.take(key) else {
             return;
         };
-        match backoff_until > now {
-            true => self.insert(waiting, SubQueue::Woken(backoff_until), event.label()),
-            false => self.make_ready(waiting, event.label()),
+        if backoff_until > now {
+            self.insert(waiting, SubQueue::Woken(backoff_until), event.label())
+        } else {
+            self.make_ready(waiting, event.label())
         }
     }
 

@@ -131,25 +131,28 @@ fn update(parse: Parse, event: &RawEvent) -> Option<Update> {
 
 fn policy(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let policy: NetworkPolicy = serde_json::from_slice(json)?;
-    Ok(match is_deleted {
-        true => Update::PolicyDeleted(Key::from(&policy.metadata)),
-        false => Update::Policy((&policy).into()),
+    Ok(if is_deleted {
+        Update::PolicyDeleted(Key::from(&policy.metadata))
+    } else {
+        Update::Policy((&policy).into())
     })
 }
 
 /// A pod concerns no node until it is scheduled.
 fn pod(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let pod = Pod::from(&serde_json::from_slice::<core::Pod>(json)?);
-    Ok(match is_deleted || pod.node.is_empty() {
-        true => Update::PodDeleted(pod.key),
-        false => Update::Pod(pod),
+    Ok(if is_deleted || pod.node.is_empty() {
+        Update::PodDeleted(pod.key)
+    } else {
+        Update::Pod(pod)
     })
 }
 
 fn namespace(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let namespace: core::Namespace = serde_json::from_slice(json)?;
-    Ok(match is_deleted {
-        true => Update::NamespaceDeleted(Key::from(&namespace.metadata).name),
-        false => Update::Namespace((&namespace).into()),
+    Ok(if is_deleted {
+        Update::NamespaceDeleted(Key::from(&namespace.metadata).name)
+    } else {
+        Update::Namespace((&namespace).into())
     })
 }

@@ -103,9 +103,10 @@ impl Crd {
     /// The same, where the object's text is at hand: it is kept until schemas are needed.
     pub fn with_text(object: &Value, text: Bytes) -> Crd {
         let accepted = Names::new(object.field(&["status", "acceptedNames"]));
-        let names = match accepted.plural.is_empty() {
-            true => Names::requested(object),
-            false => accepted.clone(),
+        let names = if accepted.plural.is_empty() {
+            Names::requested(object)
+        } else {
+            accepted.clone()
         };
         let group = object.text(&["spec", "group"]);
         let conversion = object.field(&["spec", "conversion"]).map(Props);

@@ -66,24 +66,26 @@ pub fn next_status<'a>(
     }
     let state = json!({"status": status});
     if has_condition(&state, "NamesAccepted") && !has_condition(&state, "Established") {
-        let established = match conversion_is_sound(object) {
-            true => (
+        let established = if conversion_is_sound(object) {
+            (
                 "True",
                 "InitialNamesAccepted",
                 "the initial names have been accepted",
-            ),
-            false => (
+            )
+        } else {
+            (
                 "False",
                 "InvalidCABundle",
                 "The conversion webhook CABundle is invalid",
-            ),
+            )
         };
         let (state, reason, message) = established;
         set_condition(&mut status, ("Established", state, reason, message), now);
     }
-    let violations = match is_known_structural(object) {
-        true => Default::default(),
-        false => structural_violations(object),
+    let violations = if is_known_structural(object) {
+        Default::default()
+    } else {
+        structural_violations(object)
     };
     if violations.is_empty() {
         let conditions = status.list(&["conditions"]).to_vec();

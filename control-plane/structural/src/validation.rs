@@ -123,14 +123,15 @@ pub fn validate_crd_update(object: &Value, old: &Value, errors: &mut FieldErrors
 fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     if let Some(old) = old {
         let established = crate::crd::has_condition(old, "Established");
-        let fixed: &[&[&str]] = match established {
-            true => &[
+        let fixed: &[&[&str]] = if established {
+            &[
                 &["scope"],
                 &["names", "kind"],
                 &["group"],
                 &["names", "plural"],
-            ],
-            false => &[&["group"], &["names", "plural"]],
+            ]
+        } else {
+            &[&["group"], &["names", "plural"]]
         };
         for path in fixed {
             let path = [&["spec"], *path].concat();

@@ -29,9 +29,10 @@ fn without_leading_zeros(text: &str) -> String {
         let kept = number.trim_start_matches('0');
         let zeros = number.len() - kept.len();
         // Of zeros alone, one stays.
-        let skipped = match kept.is_empty() {
-            true => zeros.saturating_sub(1),
-            false => zeros,
+        let skipped = if kept.is_empty() {
+            zeros.saturating_sub(1)
+        } else {
+            zeros
         };
         &part[skipped..]
     });

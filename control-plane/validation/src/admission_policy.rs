@@ -118,9 +118,10 @@ impl Policy {
         for (i, variable) in spec.list(&["variables"]).iter().enumerate() {
             self::variable(variable, &mut expressions, &variables.index(i), errors);
         }
-        match self.mutating {
-            true => mutations(spec, &expressions, &path, errors),
-            false => validations(object, &expressions, &path, errors),
+        if self.mutating {
+            mutations(spec, &expressions, &path, errors)
+        } else {
+            validations(object, &expressions, &path, errors)
         }
     }
 }

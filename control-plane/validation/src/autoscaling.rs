@@ -82,13 +82,15 @@ impl RestStrategy for HorizontalPodAutoscaler {
             .filter_map(|metric| metric.field(&["object", "describedObject"]))
             .map(|described| described.text(&["apiVersion"]));
         let groups = Groups {
-            target: match same {
-                true => Group::Any,
-                false => target_group(object),
+            target: if same {
+                Group::Any
+            } else {
+                target_group(object)
             },
-            described: match versions.any(|v| Group::MayBeEmpty.rejection(v).is_some()) {
-                true => Group::Any,
-                false => Group::MayBeEmpty,
+            described: if versions.any(|v| Group::MayBeEmpty.rejection(v).is_some()) {
+                Group::Any
+            } else {
+                Group::MayBeEmpty
             },
         };
         validate(object, fewest.max(0), groups, errors);

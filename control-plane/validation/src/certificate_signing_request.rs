@@ -140,9 +140,10 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
         if kind.is_empty() && !before.all.contains("") {
             errors.push(FieldError::required(&path.child("type"), ""));
         }
-        let allowed: &[&str] = match FINAL.contains(&kind) {
-            true => &["True"],
-            false => &["False", "True", "Unknown"],
+        let allowed: &[&str] = if FINAL.contains(&kind) {
+            &["True"]
+        } else {
+            &["False", "True", "Unknown"]
         };
         super::checks::one_of(condition, "status", allowed, &path, errors);
         if !seen.insert(kind) && !before.doubled {

@@ -86,9 +86,10 @@ impl RestStrategy for DaemonSet {
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let count = template_generation(object);
-        match old.is_none_or(|old| template_generation(old) != count) {
-            true => workload::template_warnings(object, None),
-            false => Vec::new(),
+        if old.is_none_or(|old| template_generation(old) != count) {
+            workload::template_warnings(object, None)
+        } else {
+            Vec::new()
         }
     }
 }

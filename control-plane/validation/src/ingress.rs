@@ -131,9 +131,10 @@ fn spec(spec: &Value, errors: &mut Errors) {
 }
 
 fn host_errors(host: &str) -> Vec<String> {
-    match host.contains('*') {
-        true => wildcard_subdomain_errors(host),
-        false => dns_subdomain_errors(host),
+    if host.contains('*') {
+        wildcard_subdomain_errors(host)
+    } else {
+        dns_subdomain_errors(host)
     }
 }
 

@@ -183,15 +183,16 @@ impl<'l> Amounts<'l> {
         let are_small = [ratio, min, max]
             .iter()
             .all(|amount| amount.value() < MAX_MILLI_VALUE);
-        let (given, most) = match are_small {
-            true => (
+        let (given, most) = if are_small {
+            (
                 ratio.milli_value() as f64 / 1000.0,
                 max.milli_value() as f64 / min.milli_value() as f64,
-            ),
-            false => (
+            )
+        } else {
+            (
                 ratio.value() as f64,
                 max.value() as f64 / min.value() as f64,
-            ),
+            )
         };
         if given > most {
             let why = format!("ratio {ratio} is greater than max/min = {}", go_float(most));

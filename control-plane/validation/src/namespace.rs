@@ -51,15 +51,16 @@ impl RestStrategy for Namespace {
 
     fn validate_status_update(&self, namespace: &Value, _old: &Value, errors: &mut Errors) {
         let phase = namespace.text(&["status", "phase"]);
-        let (expected, detail) = match namespace.is_being_deleted() {
-            false => (
-                "Active",
-                "may only be 'Active' if `deletionTimestamp` is empty",
-            ),
-            true => (
+        let (expected, detail) = if namespace.is_being_deleted() {
+            (
                 "Terminating",
                 "may only be 'Terminating' if `deletionTimestamp` is not empty",
-            ),
+            )
+        } else {
+            (
+                "Active",
+                "may only be 'Active' if `deletionTimestamp` is empty",
+            )
         };
         if phase != expected {
             errors.push(FieldError::invalid(

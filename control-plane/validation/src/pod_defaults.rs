@@ -207,9 +207,10 @@ fn handler(handler: &mut Value) {
 
 /// The newest image is looked for always, others once.
 pub(super) fn pull_policy(image: &str) -> &'static str {
-    match is_latest(image) {
-        true => "Always",
-        false => "IfNotPresent",
+    if is_latest(image) {
+        "Always"
+    } else {
+        "IfNotPresent"
     }
 }
 

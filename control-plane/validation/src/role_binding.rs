@@ -32,9 +32,10 @@ impl RestStrategy for RoleBinding {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let path = FieldPath::root("roleRef");
         let role = |field: &str| object.text(&["roleRef", field]);
-        let kinds: &[&str] = match self.namespaced {
-            true => &["Role", "ClusterRole"],
-            false => &["ClusterRole"],
+        let kinds: &[&str] = if self.namespaced {
+            &["Role", "ClusterRole"]
+        } else {
+            &["ClusterRole"]
         };
         for (field, known) in [("apiGroup", &[GROUP][..]), ("kind", kinds)] {
             if !known.contains(&role(field)) {

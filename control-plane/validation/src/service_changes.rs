@@ -94,9 +94,10 @@ pub(super) fn mirror_cluster_ip(service: &mut Value, old: Option<&Value>) {
             service.set(&["spec", "clusterIPs"], all(old));
         }
     } else if new_all == all(old) {
-        match new_single.is_empty() {
-            true => drop(service.remove_field(&["spec", "clusterIPs"])),
-            false => service.set(&["spec", "clusterIPs"], json!([new_single])),
+        if new_single.is_empty() {
+            drop(service.remove_field(&["spec", "clusterIPs"]))
+        } else {
+            service.set(&["spec", "clusterIPs"], json!([new_single]))
         }
     }
 }

@@ -243,11 +243,12 @@ fn traffic(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Err
     let health = spec.number(&["healthCheckNodePort"]).unwrap_or_default();
     if health != 0 {
         let path = path.child("healthCheckNodePort");
-        let messages = match needs_health_check(service) {
-            true => port_number_errors(health),
-            false => vec![
+        let messages = if needs_health_check(service) {
+            port_number_errors(health)
+        } else {
+            vec![
                 "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'".to_owned(),
-            ],
+            ]
         };
         let messages = messages.into_iter();
         errors.extend(messages.map(|why| FieldError::invalid(&path, health, why)));

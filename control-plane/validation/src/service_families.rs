@@ -169,9 +169,10 @@ pub(super) fn family_change(service: &Value, old: &Value, errors: &mut Errors) {
         .filter(|(new, old)| new != old);
     for _ in changed {
         // Of lists of other lengths upstream shows the addresses.
-        let shown = match is_as_long {
-            true => new.as_slice(),
-            false => service.list(&["spec", "clusterIPs"]),
+        let shown = if is_as_long {
+            new.as_slice()
+        } else {
+            service.list(&["spec", "clusterIPs"])
         };
         errors.push(FieldError::invalid(&path.index(0), shown, UNCHANGED));
     }

@@ -178,9 +178,10 @@ fn full_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 fn side_effects(webhook: &Value, kept: Grandfathered, path: &FieldPath<'_>, errors: &mut Errors) {
-    let allowed: &[&str] = match kept.side_effects {
-        true => &SIDE_EFFECTS,
-        false => &NO_SIDE_EFFECTS,
+    let allowed: &[&str] = if kept.side_effects {
+        &SIDE_EFFECTS
+    } else {
+        &NO_SIDE_EFFECTS
     };
     let path = path.child("sideEffects");
     match webhook.field(&["sideEffects"]).and_then(Value::as_str) {
@@ -216,18 +217,19 @@ fn review_versions(
     }
     let mut seen = HashSet::new();
     for (i, version) in versions.iter().filter_map(Value::as_str).enumerate() {
-        match seen.insert(version) {
-            true => invalid_each(
+        if seen.insert(version) {
+            invalid_each(
                 &path.index(i),
                 version,
                 dns_1035_label_errors(version),
                 errors,
-            ),
-            false => errors.push(FieldError::invalid(
+            )
+        } else {
+            errors.push(FieldError::invalid(
                 &path.index(i),
                 version,
                 "duplicate version",
-            )),
+            ))
         }
     }
     if !kept.review_versions && !versions.iter().any(is_known_version) {

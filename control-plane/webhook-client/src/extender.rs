@@ -79,10 +79,10 @@ impl ExtenderClient {
             "tlsConfig.insecure",
             "must not be set with a CA",
         )?;
-        let trust = match tls.insecure || (enable_https && ca.is_empty()) || url.scheme() == "http"
-        {
-            true => Trust::SkipVerify,
-            false => Trust::Bundle(&ca),
+        let trust = if tls.insecure || (enable_https && ca.is_empty()) || url.scheme() == "http" {
+            Trust::SkipVerify
+        } else {
+            Trust::Bundle(&ca)
         };
         let chain = pem("cert", &tls.cert_data, &tls.cert_file)?;
         let key = pem("key", &tls.key_data, &tls.key_file)?;

@@ -87,9 +87,10 @@ impl Connection {
             "must not be set with insecure-skip-tls-verify",
         )?;
         // Plain HTTP must work on a machine without CAs. No redirect is followed.
-        let trust = match cluster.insecure_skip_tls_verify || server.scheme() == "http" {
-            true => Trust::SkipVerify,
-            false => Trust::Bundle(&ca),
+        let trust = if cluster.insecure_skip_tls_verify || server.scheme() == "http" {
+            Trust::SkipVerify
+        } else {
+            Trust::Bundle(&ca)
         };
         let tls = client_tls(trust, user.identity(file)?)
             .map_err(|error| ConfigError::field(field, error))?;

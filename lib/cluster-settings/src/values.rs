@@ -82,9 +82,10 @@ pub(crate) fn dns(values: &Values) -> Result<Vec<IpAddr>, Invalid> {
 fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+'])?;
     let (first, second): (u16, u16) = (first.parse().ok()?, second.parse().ok()?);
-    let last = match text.contains('+') {
-        true => first.checked_add(second)?,
-        false => second,
+    let last = if text.contains('+') {
+        first.checked_add(second)?
+    } else {
+        second
     };
     // Kubernetes accepts a range from 0, which is no port.
     let first = first.max(1);

@@ -165,9 +165,10 @@ pub fn aggregate_containers(
     field: Field,
     options: Options<'_>,
 ) -> ResourceList {
-    let statuses: HashMap<_, _> = match options.use_status_resources {
-        true => pod.container_statuses(field).collect(),
-        false => HashMap::new(),
+    let statuses: HashMap<_, _> = if options.use_status_resources {
+        pod.container_statuses(field).collect()
+    } else {
+        HashMap::new()
     };
     let infeasible = !statuses.is_empty() && is_resize_infeasible(pod);
     let [mut total, mut sidecars, mut init] = [const { ResourceList::new() }; 3];

@@ -111,9 +111,10 @@ impl Writer {
         let (this, mut in_flight, mut writes) =
             (&*self, HashSet::default(), FuturesUnordered::new());
         loop {
-            let next = match in_flight.len() < self.options.concurrency {
-                true => self.queue.lock().next(&in_flight),
-                false => Next::Wait(None),
+            let next = if in_flight.len() < self.options.concurrency {
+                self.queue.lock().next(&in_flight)
+            } else {
+                Next::Wait(None)
             };
             match next {
                 Next::Write(id, write) => {

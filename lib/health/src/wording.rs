@@ -22,9 +22,10 @@ pub fn describe(error: &dyn Error) -> String {
     let sources = std::iter::successors(error.source(), |&error| error.source());
     let text = sources.fold(error.to_string(), |text, source| {
         let source = source.to_string();
-        match text.contains(&source) {
-            true => text,
-            false => format!("{text}: {source}"),
+        if text.contains(&source) {
+            text
+        } else {
+            format!("{text}: {source}")
         }
     });
     without_debug_text(&text).into_owned()

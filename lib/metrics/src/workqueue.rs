@@ -71,9 +71,10 @@ impl<const LONGEST: bool> Value for Starts<LONGEST> {
     fn write(&self, page: &mut Page, name: &str, labels: &[(&str, &str)]) {
         let starts = self.0.lock();
         let ages = starts.iter().map(Instant::elapsed);
-        let age = match LONGEST {
-            true => ages.max().unwrap_or_default(),
-            false => ages.sum(),
+        let age = if LONGEST {
+            ages.max().unwrap_or_default()
+        } else {
+            ages.sum()
         };
         page.series(name, labels, age.as_secs_f64(), None);
     }

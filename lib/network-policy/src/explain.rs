@@ -213,9 +213,10 @@ fn write_verdict(
 
 fn list(items: &[impl ToString], if_empty: &str) -> String {
     let texts: Vec<_> = items.iter().map(ToString::to_string).collect();
-    match texts.is_empty() {
-        true => if_empty.to_owned(),
-        false => texts.join(" or "),
+    if texts.is_empty() {
+        if_empty.to_owned()
+    } else {
+        texts.join(" or ")
     }
 }
 
@@ -230,9 +231,12 @@ impl fmt::Display for Endpoint<'_> {
 
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let selected = |what: &str, selector: &crate::Selector| match selector.is_empty() {
-            true => format!("all {what}"),
-            false => format!("{what} with {selector}"),
+        let selected = |what: &str, selector: &crate::Selector| {
+            if selector.is_empty() {
+                format!("all {what}")
+            } else {
+                format!("{what} with {selector}")
+            }
         };
         match self {
             Self::Any => f.write_str("anywhere"),

@@ -49,15 +49,14 @@ impl CaVerifier {
     /// # Errors
     /// If there is no usable CA certificate.
     pub fn new(bundle: &[u8]) -> Result<Self, CaBundleError> {
-        let (cas, if_empty) = match bundle.is_empty() {
-            true => (SYSTEM.clone(), CaBundleError::NoSystemRoots),
-            false => {
-                let certificates = CertificateDer::pem_slice_iter(bundle).flatten();
-                (
-                    Arc::new(TrustedCas::new(certificates)),
-                    CaBundleError::NoCertificate,
-                )
-            }
+        let (cas, if_empty) = if bundle.is_empty() {
+            (SYSTEM.clone(), CaBundleError::NoSystemRoots)
+        } else {
+            let certificates = CertificateDer::pem_slice_iter(bundle).flatten();
+            (
+                Arc::new(TrustedCas::new(certificates)),
+                CaBundleError::NoCertificate,
+            )
         };
         if cas.is_empty() {
             return Err(if_empty);

@@ -197,14 +197,15 @@ fn check_trusted(
         .extensions()
         .iter()
         .filter(|extension| extension.critical);
-    match critical.any(|e| {
+    if critical.any(|e| {
         matches!(
             e.parsed_extension(),
             ParsedExtension::UnsupportedExtension { .. }
         )
     }) {
-        true => Err(CertificateError::UnhandledCriticalExtension),
-        false => check_usage(certificate, usage),
+        Err(CertificateError::UnhandledCriticalExtension)
+    } else {
+        check_usage(certificate, usage)
     }
 }
 

@@ -109,9 +109,10 @@ fn unescape(text: &str) -> String {
 /// Creates a directory or an empty file to mount on. One that exists is not opened, since something may be mounted on it.
 pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    let created = match is_directory {
-        true => std::fs::create_dir(path),
-        false => std::fs::File::create_new(path).map(drop),
+    let created = if is_directory {
+        std::fs::create_dir(path)
+    } else {
+        std::fs::File::create_new(path).map(drop)
     };
     match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -161,9 +162,10 @@ fn restrictions(path: &Path) -> MsFlags {
 /// Unmounts what is mounted at the path, with all mounts inside it. Open files stay usable. The mount point may be removed.
 pub fn unmount(path: &Path) -> Result<(), MountError> {
     let tree = below(path)?;
-    match tree.iter().any(|mount| mount.point == path) {
-        true => unmount_trees(&tree),
-        false => Ok(()),
+    if tree.iter().any(|mount| mount.point == path) {
+        unmount_trees(&tree)
+    } else {
+        Ok(())
     }
 }
 

@@ -74,9 +74,10 @@ impl FromStr for Signal {
         let known = SIGNALS.iter().find(|(_, name, _)| *name == text);
         known.map(|(signal, ..)| *signal).ok_or_else(|| {
             let signal = text.into();
-            match text.starts_with("containerfs.") {
-                true => ThresholdError::ContainerFs { signal },
-                false => ThresholdError::UnsupportedSignal { signal },
+            if text.starts_with("containerfs.") {
+                ThresholdError::ContainerFs { signal }
+            } else {
+                ThresholdError::UnsupportedSignal { signal }
             }
         })
     }

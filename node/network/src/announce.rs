@@ -59,8 +59,9 @@ pub enum AnnounceError {
 /// The time until the next gratuitous ARP or neighbour advertisement. The first ones may be lost, or overtaken by a response of the
 /// former holder; the later ones repair the caches of hosts that were cut off.
 fn announcement_interval(held_for: Duration) -> Duration {
-    match held_for < Duration::from_secs(5) {
-        true => Duration::from_millis(500),
-        false => Duration::from_secs(10),
+    if held_for < Duration::from_secs(5) {
+        Duration::from_millis(500)
+    } else {
+        Duration::from_secs(10)
     }
 }

@@ -265,9 +265,10 @@ impl Task {
             delay = delay.max(period);
         }
         let age = self.deps.clock.now().duration_since(self.started_at);
-        let due = match Fault::ProbesInLockstep.is_planted() {
-            true => delay.saturating_sub(self.age()),
-            false => schedule::until_due(age, delay, period),
+        let due = if Fault::ProbesInLockstep.is_planted() {
+            delay.saturating_sub(self.age())
+        } else {
+            schedule::until_due(age, delay, period)
         };
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + due, period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);

@@ -114,9 +114,10 @@ impl StaticPods {
             let name = spec::full_name(&pod);
             problems.push(format!("pod {name} was rejected: {}", rejection.message));
         }
-        match problems.is_empty() {
-            true => self.check.pass(),
-            false => self.check.fail(problems.join("; ")),
+        if problems.is_empty() {
+            self.check.pass()
+        } else {
+            self.check.fail(problems.join("; "))
         }
     }
 }

@@ -205,9 +205,10 @@ impl Cgroups {
         let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
         let limits = resources.and_then(|resources| resources.limits.as_ref());
         let has_own_limits = limits.is_some_and(|limits| !limits.is_empty());
-        match self.tree.exists(&cgroup.path(self.driver)) && !has_own_limits {
-            true => Ok(()),
-            false => outcome,
+        if self.tree.exists(&cgroup.path(self.driver)) && !has_own_limits {
+            Ok(())
+        } else {
+            outcome
         }
     }
 

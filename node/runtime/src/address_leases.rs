@@ -169,9 +169,10 @@ fn apply(dir: &Path, repair: &Repair) -> io::Result<()> {
         }
         Repair::Free { address, sandbox } => {
             let lease = dir.join(address.to_string());
-            match holder(&lease)? == *sandbox {
-                true => std::fs::remove_file(lease),
-                false => Ok(()),
+            if holder(&lease)? == *sandbox {
+                std::fs::remove_file(lease)
+            } else {
+                Ok(())
             }
         }
     }

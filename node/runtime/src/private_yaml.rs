@@ -36,9 +36,10 @@ fn about_field(message: &str) -> Option<String> {
     ["unknown field", "missing field"].iter().find_map(|what| {
         let (_, rest) = message.split_once(&format!("{what} `"))?;
         let (name, _) = rest.split_once('`')?;
-        Some(match is_field_name(name) {
-            true => format!("{what} `{name}`"),
-            false => (*what).to_owned(),
+        Some(if is_field_name(name) {
+            format!("{what} `{name}`")
+        } else {
+            (*what).to_owned()
         })
     })
 }

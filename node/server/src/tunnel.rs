@@ -108,9 +108,10 @@ async fn run_one(
                     _ = carried => {}
                     () = sleep(RENEW_PERIOD) => {}
                 }
-                wait = match since.elapsed() > MAX_BACKOFF {
-                    true => MIN_BACKOFF,
-                    false => (wait * 2).min(MAX_BACKOFF),
+                wait = if since.elapsed() > MAX_BACKOFF {
+                    MIN_BACKOFF
+                } else {
+                    (wait * 2).min(MAX_BACKOFF)
                 };
                 wait
             }

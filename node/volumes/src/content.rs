@@ -29,9 +29,10 @@ struct Size(usize);
 impl Size {
     fn add(&mut self, bytes: usize) -> Result<(), OperationError> {
         self.0 += bytes;
-        match self.0 <= MAX_MIB << 20 {
-            true => Ok(()),
-            false => Err(OperationError::TooLarge { max_mib: MAX_MIB }),
+        if self.0 <= MAX_MIB << 20 {
+            Ok(())
+        } else {
+            Err(OperationError::TooLarge { max_mib: MAX_MIB })
         }
     }
 }
@@ -170,9 +171,10 @@ async fn projection(
         return Ok((Files::from([(s.path.clone(), file)]), Some(refresh_at)));
     }
     // The API server leaves an empty source where it has dropped a field whose feature is off.
-    match *source == VolumeProjection::default() {
-        true => Ok((Files::new(), None)),
-        false => Err(OperationError::UnsupportedProjection),
+    if *source == VolumeProjection::default() {
+        Ok((Files::new(), None))
+    } else {
+        Err(OperationError::UnsupportedProjection)
     }
 }
 

@@ -105,9 +105,10 @@ fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), Operatio
         Medium::Memory(limit) => tmpfs::mount(path, *limit)?,
         Medium::HugePages(size) => tmpfs::mount_huge_pages(path, *size)?,
     };
-    match is_new {
-        true => ownership::apply_fs_group(path, group, false).map_err(Into::into),
-        false => Ok(()),
+    if is_new {
+        ownership::apply_fs_group(path, group, false).map_err(Into::into)
+    } else {
+        Ok(())
     }
 }
 

@@ -93,11 +93,10 @@ pub(super) fn complaint(program: &str, ended: &str, message: &str) -> String {
 fn missing(program: &str) -> Status {
     let row = PACKAGES.iter().find(|(name, ..)| *name == program);
     let fix = row.map_or(String::new(), |(_, debian, others)| {
-        match debian == others {
-            true => format!("; install the package {debian}"),
-            false => {
-                format!("; install the package {debian} (Debian, Ubuntu) or {others} (others)")
-            }
+        if debian == others {
+            format!("; install the package {debian}")
+        } else {
+            format!("; install the package {debian} (Debian, Ubuntu) or {others} (others)")
         }
     });
     Status::failed_precondition(format!("{program} is missing on this node{fix}"))

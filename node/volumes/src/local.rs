@@ -470,14 +470,14 @@ impl Node {
 
     /// The bytes that these volumes take from pods' ephemeral storage.
     fn reserved_on_node_fs(&self) -> u64 {
-        match self.is_on_node_fs {
-            true => self
-                .folders
+        if self.is_on_node_fs {
+            self.folders
                 .all()
                 .iter()
                 .map(|(_, volume)| volume.bytes)
-                .sum(),
-            false => 0,
+                .sum()
+        } else {
+            0
         }
     }
 

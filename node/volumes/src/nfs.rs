@@ -96,9 +96,10 @@ fn source(volume: &VolumeUse) -> Result<String> {
     }
     // As `mount` wants an address of IPv6.
     let is_bare = server.contains(':') && !server.starts_with('[');
-    Ok(match is_bare {
-        true => format!("[{server}]:{path}"),
-        false => format!("{server}:{path}"),
+    Ok(if is_bare {
+        format!("[{server}]:{path}")
+    } else {
+        format!("{server}:{path}")
     })
 }
 
@@ -116,13 +117,12 @@ async fn mount(arguments: &[&str]) -> Result<()> {
     let output = output
         .map_err(|_| Status::deadline_exceeded("the NFS server did not respond in time"))?
         .map_err(|error| Status::internal(format!("mount: {error}")))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            let message = String::from_utf8_lossy(&output.stderr);
-            let ended = output.status.to_string();
-            Err(Status::internal(complaint("mount", &ended, &message)))
-        }
+    if output.status.success() {
+        Ok(())
+    } else {
+        let message = String::from_utf8_lossy(&output.stderr);
+        let ended = output.status.to_string();
+        Err(Status::internal(complaint("mount", &ended, &message)))
     }
 }
 

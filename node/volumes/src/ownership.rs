@@ -25,9 +25,10 @@ pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
 pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
     let about = std::fs::metadata(path)?;
     let is_as_made = (about.uid(), about.gid(), about.mode() & 0o7777) == (0, 0, 0o755);
-    match is_as_made && std::fs::read_dir(path)?.next().is_none() {
-        true => open_to_all(path),
-        false => Ok(()),
+    if is_as_made && std::fs::read_dir(path)?.next().is_none() {
+        open_to_all(path)
+    } else {
+        Ok(())
     }
 }
 

@@ -15,9 +15,10 @@ pub(crate) struct PodSize(AtomicUsize);
 
 impl PodSize {
     pub(crate) fn check(&self) -> Result<(), OperationError> {
-        match self.0.load(Ordering::Relaxed) <= MAX_MIB << 20 {
-            true => Ok(()),
-            false => Err(OperationError::PodTooLarge { max_mib: MAX_MIB }),
+        if self.0.load(Ordering::Relaxed) <= MAX_MIB << 20 {
+            Ok(())
+        } else {
+            Err(OperationError::PodTooLarge { max_mib: MAX_MIB })
         }
     }
 

@@ -242,9 +242,10 @@ fn remove_finalizers(object: &mut Value, names: &[&str]) -> bool {
     }
     let others = object.finalizers().filter(|name| !names.contains(name));
     let others: Vec<Value> = others.map(Value::from).collect();
-    match others.is_empty() {
-        true => drop(object.remove_field(&["metadata", "finalizers"])),
-        false => object.set(&["metadata", "finalizers"], others),
+    if others.is_empty() {
+        drop(object.remove_field(&["metadata", "finalizers"]))
+    } else {
+        object.set(&["metadata", "finalizers"], others)
     }
     true
 }

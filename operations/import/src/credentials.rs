@@ -47,14 +47,15 @@ impl Credentials {
 
     pub fn read(dir: &Path) -> Result<Self, CredentialsError> {
         let is_k3s = dir.join("client-ca.crt").exists();
-        let [ca, front_proxy, token_key, serving] = match is_k3s {
-            true => [
+        let [ca, front_proxy, token_key, serving] = if is_k3s {
+            [
                 "server-ca",
                 "request-header-ca",
                 "service.key",
                 "serving-kube-apiserver.crt",
-            ],
-            false => ["ca", "front-proxy-ca", "sa.key", "apiserver.crt"],
+            ]
+        } else {
+            ["ca", "front-proxy-ca", "sa.key", "apiserver.crt"]
         };
         let (mut trusted, key) = authority(dir, ca)?;
         if is_k3s {

@@ -112,13 +112,10 @@ impl Report<'_> {
                 "Tokens of {dropped} earlier service-account keys need --service-account-key-file with the old file."
             ));
         }
-        let logs = match self.credentials.is_k3s {
-            true => {
-                "k3s agents cannot restart against Xebec, nor serve `kubectl logs` and `exec`: change them over soon."
-            }
-            false => {
-                "`kubectl logs` and `exec` reach a kubelet only if it has `serverTLSBootstrap: true`."
-            }
+        let logs = if self.credentials.is_k3s {
+            "k3s agents cannot restart against Xebec, nor serve `kubectl logs` and `exec`: change them over soon."
+        } else {
+            "`kubectl logs` and `exec` reach a kubelet only if it has `serverTLSBootstrap: true`."
         };
         lines.push(logs.to_owned());
         lines

@@ -191,16 +191,16 @@ impl Sources {
         values.extend(self.network(is_k3s));
         values.extend(given.clone());
         let settings = ClusterSettings::new(&values, false)?;
-        let inside = |flag, ranges: &[IpNet], what: &str, used: &IpNet| match ranges
-            .iter()
-            .any(|range| range.contains(used))
-        {
-            true => Ok(()),
-            false => Err(SettingsError::Outside {
-                what: format!("{what} {used}"),
-                ranges: joined(ranges),
-                flag,
-            }),
+        let inside = |flag, ranges: &[IpNet], what: &str, used: &IpNet| {
+            if ranges.iter().any(|range| range.contains(used)) {
+                Ok(())
+            } else {
+                Err(SettingsError::Outside {
+                    what: format!("{what} {used}"),
+                    ranges: joined(ranges),
+                    flag,
+                })
+            }
         };
         for cidr in &self.pod_cidrs {
             inside(

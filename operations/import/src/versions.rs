@@ -32,15 +32,14 @@ fn reads_as_v1(api_version: &str, kind: &str) -> bool {
 /// The object with today's defaults, as kube-apiserver 1.36 would read it.
 pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
     let (schema, v1) = (Schema::global(), kind.api_version("v1"));
-    let (mut object, written_as) = match is_protobuf(stored) {
-        true => from_protobuf(stored, &v1)?,
-        false => {
-            let object = parse_stored(stored)
-                .filter(Value::is_object)
-                .ok_or(ConvertError::Encoding)?;
-            let api_version = object.api_version().to_owned();
-            (object, api_version)
-        }
+    let (mut object, written_as) = if is_protobuf(stored) {
+        from_protobuf(stored, &v1)?
+    } else {
+        let object = parse_stored(stored)
+            .filter(Value::is_object)
+            .ok_or(ConvertError::Encoding)?;
+        let api_version = object.api_version().to_owned();
+        (object, api_version)
     };
     if reads_as_v1(&written_as, &kind.kind) {
         object.set(&["apiVersion"], v1);

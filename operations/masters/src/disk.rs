@@ -48,9 +48,10 @@ pub async fn monitor(
 async fn report(store: &Store, server: &Path, check: &Check) {
     loop {
         let alarms = store.known_alarms();
-        let members = match alarms.is_empty() {
-            true => Vec::new(),
-            false => store.status().members,
+        let members = if alarms.is_empty() {
+            Vec::new()
+        } else {
+            store.status().members
         };
         let name = |id| {
             let member = members.iter().find(|member| member.id == id);

@@ -139,12 +139,13 @@ impl Masters {
 
     fn check_not_last(&self, id: u64) -> Result<(), Status> {
         let members = self.store.status().members;
-        match members
+        if members
             .iter()
             .all(|member| member.id == id || self.store.is_witness(member.id))
         {
-            true => Err(refused("the last master cannot be removed")),
-            false => Ok(()),
+            Err(refused("the last master cannot be removed"))
+        } else {
+            Ok(())
         }
     }
 
@@ -311,9 +312,10 @@ impl Masters {
             }
         }
         let urls = vec![url.to_owned()];
-        let added = match is_witness {
-            true => self.store.member_add_witness(urls).await,
-            false => self.store.member_add(urls, false).await,
+        let added = if is_witness {
+            self.store.member_add_witness(urls).await
+        } else {
+            self.store.member_add(urls, false).await
         };
         added.map(|(_, members)| members).map_err(status)
     }

@@ -171,9 +171,10 @@ impl Heartbeats {
             })
         });
         for (name, responds) in join_all(asked).await {
-            match responds {
-                true => self.silent.remove(&name),
-                false => self.silent.insert(name),
+            if responds {
+                self.silent.remove(&name)
+            } else {
+                self.silent.insert(name)
             };
         }
     }

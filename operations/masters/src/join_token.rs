@@ -199,9 +199,10 @@ impl FromStr for PreSharedToken {
                 .and_then(|(_, rest)| rest.split_once(':'));
             text = credentials.ok_or(TokenError::Prefix)?.1;
         }
-        match text.is_empty() || text.contains(char::is_control) {
-            true => Err(TokenError::NotOneLine),
-            false => Ok(Self(text.to_owned())),
+        if text.is_empty() || text.contains(char::is_control) {
+            Err(TokenError::NotOneLine)
+        } else {
+            Ok(Self(text.to_owned()))
         }
     }
 }

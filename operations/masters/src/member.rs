@@ -235,17 +235,18 @@ pub fn warn_about_two(store: &Store) {
     let status = store.status();
     let voters = status.members.iter().filter(|member| !member.is_learner);
     if voters.count() == 2 {
-        match status
+        if status
             .members
             .iter()
             .any(|member| store.is_witness(member.id))
         {
-            true => tracing::warn!(
+            tracing::warn!(
                 "the cluster has one master and a witness: it loses quorum when either fails; add a second master"
-            ),
-            false => tracing::warn!(
+            )
+        } else {
+            tracing::warn!(
                 "the cluster has two masters: it loses quorum when either fails; add a third one, or a witness"
-            ),
+            )
         }
     }
 }

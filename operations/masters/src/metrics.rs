@@ -88,9 +88,10 @@ impl Metrics {
         let name = "xebec_master_up";
         page.family(name, Gauge, "Whether a master or witness renews its lease");
         for member in self.members() {
-            let is_up = match self.store.is_witness(member.id) {
-                true => super::witness::problems(&self.store, member.id).is_some(),
-                false => self.living.borrow().contains_key(&member.name),
+            let is_up = if self.store.is_witness(member.id) {
+                super::witness::problems(&self.store, member.id).is_some()
+            } else {
+                self.living.borrow().contains_key(&member.name)
             };
             page.series(name, &[("master", &member.name)], is_up.into(), None);
         }

@@ -26,11 +26,12 @@ pub struct LostStore {
 /// A first master that has lost its store would found an empty cluster beside the real one. Nodes would trust it, because it has the
 /// same CA, and would stop their pods.
 pub fn refuse_second_cluster(server: &Path) -> Result<(), LostStore> {
-    match server.join("store/store.json").exists() || recorded(server).is_empty() {
-        true => Ok(()),
-        false => Err(LostStore {
+    if server.join("store/store.json").exists() || recorded(server).is_empty() {
+        Ok(())
+    } else {
+        Err(LostStore {
             server: server.to_owned(),
-        }),
+        })
     }
 }
 

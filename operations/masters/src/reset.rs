@@ -107,9 +107,10 @@ fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
         "{name} is in use: stop the witness first"
     );
     staging::copy(found, store).with_context(|| format!("cannot copy {name}"))?;
-    let is_new_cluster = match accepts_loss {
-        true => raft_store::force_new_cluster_accepting_loss(store),
-        false => raft_store::force_new_cluster(store),
+    let is_new_cluster = if accepts_loss {
+        raft_store::force_new_cluster_accepting_loss(store)
+    } else {
+        raft_store::force_new_cluster(store)
     };
     ensure!(
         is_new_cluster.with_context(|| format!("cannot use a copy of {name}"))?,

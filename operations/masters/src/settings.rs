@@ -209,15 +209,16 @@ fn report_copy(record: &Record, check: &Check) {
         .iter()
         .flat_map(|original| &original.addresses);
     let flags = Vec::from_iter(addresses.map(|(flag, value)| format!("--{flag} {value}")));
-    match flags.is_empty() {
-        true => check.pass(),
-        false => check.fail_with_fix(
+    if flags.is_empty() {
+        check.pass()
+    } else {
+        check.fail_with_fix(
             format_args!(
                 "this cluster is a copy, and leaves {} to the original",
                 flags.join(" and ")
             ),
             "none in a test of a backup; if the original is lost, run `xebec cluster promote`",
-        ),
+        )
     }
 }
 

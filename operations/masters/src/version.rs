@@ -27,9 +27,10 @@ pub fn own() -> Version {
 
 /// Refuses stopped data that `to` cannot open: those of every earlier version open, those of the next minor version too.
 pub fn check_data(last_used_by: &Version, to: &Version) -> Result<(), SkippedVersion> {
-    match last_used_by <= to {
-        true => Ok(()),
-        false => check_step(last_used_by, to),
+    if last_used_by <= to {
+        Ok(())
+    } else {
+        check_step(last_used_by, to)
     }
 }
 

@@ -98,13 +98,14 @@ fn router(server: Arc<Server>) -> Router {
 }
 
 async fn require_same_origin(request: Request, next: Next) -> Response {
-    match access::is_same_origin(request.headers()) {
-        true => (HEADERS, next.run(request).await).into_response(),
-        false => (
+    if access::is_same_origin(request.headers()) {
+        (HEADERS, next.run(request).await).into_response()
+    } else {
+        (
             StatusCode::FORBIDDEN,
             "open the link that `xebec ui` printed\n",
         )
-            .into_response(),
+            .into_response()
     }
 }
 
@@ -113,9 +114,10 @@ async fn require_session(
     request: Request,
     next: Next,
 ) -> Response {
-    match server.access.has_session(request.headers()) {
-        true => next.run(request).await,
-        false => StatusCode::UNAUTHORIZED.into_response(),
+    if server.access.has_session(request.headers()) {
+        next.run(request).await
+    } else {
+        StatusCode::UNAUTHORIZED.into_response()
     }
 }
 

@@ -59,9 +59,10 @@ pub fn message(error: &kube::Error) -> String {
 
 fn notice(kind: &Kind, error: &kube::Error) -> Row {
     let notice = Row::new("Notice", kind.name).why(message(error));
-    match is_forbidden(error) {
-        true => notice.status(Level::Idle, "Forbidden"),
-        false => notice.status(Level::Error, "Unavailable"),
+    if is_forbidden(error) {
+        notice.status(Level::Idle, "Forbidden")
+    } else {
+        notice.status(Level::Error, "Unavailable")
     }
 }
 

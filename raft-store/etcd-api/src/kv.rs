@@ -56,9 +56,10 @@ impl Front {
 impl Front {
     /// A learner reads only its own state.
     pub(crate) fn check_learner(&self, request: &pb::RangeRequest) -> Result<(), Status> {
-        match !request.serializable && self.store.is_learner() {
-            true => Err(not_for_learners()),
-            false => Ok(()),
+        if !request.serializable && self.store.is_learner() {
+            Err(not_for_learners())
+        } else {
+            Ok(())
         }
     }
 

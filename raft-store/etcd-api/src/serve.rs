@@ -81,9 +81,10 @@ impl Service {
         );
         let call = relay(self.dispatch.clone(), request, respond);
         let call = self.over.clone().run_until_cancelled_owned(call);
-        match here {
-            true => drop(self.calls.spawn(call)),
-            false => drop(self.calls.spawn_on(call, &self.others)),
+        if here {
+            drop(self.calls.spawn(call))
+        } else {
+            drop(self.calls.spawn_on(call, &self.others))
         }
     }
 }

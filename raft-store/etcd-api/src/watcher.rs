@@ -54,9 +54,10 @@ pub(crate) struct Target {
 
 /// An empty key means from the first key on.
 pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange {
-    let key = match request.key.is_empty() {
-        true => Bytes::from_static(b"\0"),
-        false => request.key.clone(),
+    let key = if request.key.is_empty() {
+        Bytes::from_static(b"\0")
+    } else {
+        request.key.clone()
     };
     store::KeyRange::from_etcd(key, request.range_end.clone())
 }

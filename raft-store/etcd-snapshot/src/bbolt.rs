@@ -50,9 +50,12 @@ impl Database {
             return Err(Error::Foreign);
         }
         let size = file.metadata()?.len();
-        let require = |needed| match size < needed {
-            true => Err(Error::Truncated { size, needed }),
-            false => Ok(()),
+        let require = |needed| {
+            if size < needed {
+                Err(Error::Truncated { size, needed })
+            } else {
+                Ok(())
+            }
         };
         let meta_at = |offset: u64| {
             let mut meta = [0; META];

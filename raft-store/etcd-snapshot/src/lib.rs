@@ -106,9 +106,10 @@ impl Snapshot {
         let version = snapshot.get("meta", "storageVersion")?;
         let version = String::from_utf8_lossy(&version);
         let mut numbers = version.split('.').map(|n| n.parse().unwrap_or(0));
-        match numbers.next().zip(numbers.next()) > Some(NEWEST) {
-            true => Err(Error::Newer(format!("etcd {version}"))),
-            false => Ok(snapshot),
+        if numbers.next().zip(numbers.next()) > Some(NEWEST) {
+            Err(Error::Newer(format!("etcd {version}")))
+        } else {
+            Ok(snapshot)
         }
     }
 
@@ -148,9 +149,10 @@ impl Snapshot {
         for (index, change) in self.changes()?.enumerate() {
             let Change { is_deletion, kv } = change?;
             revision = revision.max(kv.mod_revision);
-            match is_deletion {
-                true => last.remove(&kv.key[..]),
-                false => last.insert(kv.key.to_vec(), index),
+            if is_deletion {
+                last.remove(&kv.key[..])
+            } else {
+                last.insert(kv.key.to_vec(), index)
             };
         }
         Ok(Latest {
@@ -248,8 +250,9 @@ fn check_hash(mut file: &File) -> Result<(), Error> {
     }
     let mut stated = [0; SHA256_OUTPUT_LEN];
     file.read_exact(&mut stated)?;
-    match sum.finish().as_ref() == stated {
-        true => Ok(()),
-        false => Err(Error::Checksum),
+    if sum.finish().as_ref() == stated {
+        Ok(())
+    } else {
+        Err(Error::Checksum)
     }
 }

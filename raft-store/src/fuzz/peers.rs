@@ -160,9 +160,10 @@ fn incoming(data: &[u8]) -> bool {
     while let (Ok(call), Ok(body)) = (reader.u8(), reader.bytes()) {
         let is_begin = call % 2 == 0;
         let response = async {
-            match is_begin {
-                true => incoming.begin(body).await,
-                false => incoming.chunk(body).await,
+            if is_begin {
+                incoming.begin(body).await
+            } else {
+                incoming.chunk(body).await
             }
         };
         let response = runtime.block_on(response);

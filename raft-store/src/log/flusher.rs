@@ -237,9 +237,10 @@ impl Shared {
 
     fn stop_simulated(&self) {
         if let Some(mut flusher) = self.writer.lock().take() {
-            match crate::fault::power_is_lost() {
-                true => flusher.tear(&mut self.queue.lock()),
-                false => flusher.flush_queued(self),
+            if crate::fault::power_is_lost() {
+                flusher.tear(&mut self.queue.lock())
+            } else {
+                flusher.flush_queued(self)
             }
         }
         self.simulated_wake.notify_one();

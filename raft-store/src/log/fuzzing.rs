@@ -33,12 +33,11 @@ pub fn fix_checksums(segment: &mut [u8], number: u64) {
     while let Some(record) = segment.get_mut(at..).filter(|rest| rest.len() >= HEADER) {
         let word = |at: usize| <[u8; 4]>::try_from(&record[at..at + 4]).expect("four bytes");
         let payload = u32::from_le_bytes(word(8)) as usize;
-        at += match is_record(word(0)) && HEADER + payload <= record.len() {
-            true => {
-                let synced = <[u8; 8]>::try_from(&record[16..24]).expect("eight bytes");
-                finish_header(record, number, u64::from_le_bytes(synced))
-            }
-            false => 8,
+        at += if is_record(word(0)) && HEADER + payload <= record.len() {
+            let synced = <[u8; 8]>::try_from(&record[16..24]).expect("eight bytes");
+            finish_header(record, number, u64::from_le_bytes(synced))
+        } else {
+            8
         };
     }
 }

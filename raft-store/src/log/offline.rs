@@ -71,9 +71,10 @@ impl Offline {
     /// Reads the log of `member`. Fails only for another cause than damage.
     pub fn read(path: &Path, member: u64) -> Result<Self, OpenError> {
         let (directory, mut state) = (Directory::read_only(path.to_owned()), State::default());
-        let read = match path.try_exists().map_err(OpenError::Log)? {
-            true => check_head(&directory).and(scan(&directory, member, &mut state).map(drop)),
-            false => Err(Damage::log(path, 0, MISSING).into()),
+        let read = if path.try_exists().map_err(OpenError::Log)? {
+            check_head(&directory).and(scan(&directory, member, &mut state).map(drop))
+        } else {
+            Err(Damage::log(path, 0, MISSING).into())
         };
         let damage = read.err().map(|error| DataError::from(error).into_damage());
         let shared = Shared::new(state, member, Default::default(), Default::default());

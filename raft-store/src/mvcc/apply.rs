@@ -127,9 +127,10 @@ impl Mvcc {
                 let outcome = self.write(view, effects, |write| {
                     write.txn(request, &mut left).map(Outcome::Txn)
                 })?;
-                match left.is_some_and(|left| left.is_exceeded()) {
-                    true => Err(Error::AnswerLost.into()),
-                    false => Ok(outcome),
+                if left.is_some_and(|left| left.is_exceeded()) {
+                    Err(Error::AnswerLost.into())
+                } else {
+                    Ok(outcome)
                 }
             }
             Command::Compact { revision } => self.compact(view, effects, revision),

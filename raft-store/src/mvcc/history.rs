@@ -223,9 +223,10 @@ fn marked_keys(
             return Ok(Step::Next);
         }
         steps += 1;
-        Ok(match steps < STEPS_BEFORE_SEEK {
-            true => Step::Next,
-            false => Step::Seek(keys::after_versions(escaped)),
+        Ok(if steps < STEPS_BEFORE_SEEK {
+            Step::Next
+        } else {
+            Step::Seek(keys::after_versions(escaped))
         })
     })?;
     if !marks.is_empty() {

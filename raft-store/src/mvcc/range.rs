@@ -91,9 +91,10 @@ fn scan(
         scan_current(view, &request.range, &mut found)?;
     }
     *left = found.left;
-    match left.is_exceeded() {
-        true => Err(Error::AnswerTooLarge.into()),
-        false => Ok(found),
+    if left.is_exceeded() {
+        Err(Error::AnswerTooLarge.into())
+    } else {
+        Ok(found)
     }
 }
 
@@ -333,10 +334,8 @@ impl Collector {
 
     fn keep(&mut self, kv: KeyValue) {
         self.left.keep(kv.key.len() + kv.value.len());
-        self.kvs.push(match self.copies {
-            true => kv,
-            false => KeyValue::default(),
-        });
+        self.kvs
+            .push(if self.copies { kv } else { KeyValue::default() });
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
@@ -429,9 +428,10 @@ fn scan_current(
         if found.count() {
             found.copy_row(key, raw)?;
         }
-        Ok(match found.left.is_exceeded() {
-            true => Step::Stop,
-            false => Step::Next,
+        Ok(if found.left.is_exceeded() {
+            Step::Stop
+        } else {
+            Step::Next
         })
     })
 }

@@ -61,9 +61,10 @@ impl Default for Rows {
 
 impl Row {
     fn of(row: Bytes) -> Self {
-        match row.len() <= limits::KNOWN_ROW_BYTES {
-            true => Row::Is(row),
-            false => Row::Unknown,
+        if row.len() <= limits::KNOWN_ROW_BYTES {
+            Row::Is(row)
+        } else {
+            Row::Unknown
         }
     }
 
@@ -333,9 +334,10 @@ mod tests {
                 0 => {
                     for _ in 0..random.random_range(1..4) {
                         let row = [&round.to_be_bytes()[..], &vec![b'v'; row_bytes]].concat();
-                        match random.random_bool(0.6) {
-                            true => writes.put(Family::Current, key(&mut random), row),
-                            false => writes.delete(Family::Current, key(&mut random)),
+                        if random.random_bool(0.6) {
+                            writes.put(Family::Current, key(&mut random), row)
+                        } else {
+                            writes.delete(Family::Current, key(&mut random))
                         }
                     }
                     rows.note(&writes);

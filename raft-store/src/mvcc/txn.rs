@@ -350,9 +350,10 @@ impl Path {
 
     /// The operations that are carried out.
     fn branch<'a>(&self, request: &'a TxnRequest) -> &'a [RequestOp] {
-        match self.succeeded {
-            true => &request.success,
-            false => &request.failure,
+        if self.succeeded {
+            &request.success
+        } else {
+            &request.failure
         }
     }
 }

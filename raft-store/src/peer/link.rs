@@ -189,9 +189,10 @@ impl Peers {
 
     /// What is counted of a caller.
     pub fn metrics_of(&self, hello: &Hello) -> PeerMetrics {
-        match hello.is_stranger() {
-            true => PeerMetrics::default(),
-            false => self.metrics.of_peer(hello.from),
+        if hello.is_stranger() {
+            PeerMetrics::default()
+        } else {
+            self.metrics.of_peer(hello.from)
         }
     }
 

@@ -133,9 +133,10 @@ async fn serve_calls(
     let mut read = BufReader::with_capacity(limits::PEER_BUFFER_BYTES, read);
     let mut writing = std::pin::pin!(write_frames(write, frames, &metrics.sent));
     let mut calls = FuturesUnordered::new();
-    let limit = match hello.is_stranger() {
-        true => limits::PEER_HELLO_BYTES,
-        false => limits::PEER_FRAME_BYTES,
+    let limit = if hello.is_stranger() {
+        limits::PEER_HELLO_BYTES
+    } else {
+        limits::PEER_FRAME_BYTES
     };
     let mut next = Box::pin(read_one(&mut read, limit));
     loop {

@@ -24,9 +24,10 @@ impl Timers {
     pub fn election_timeout(self, round_trip: Duration) -> Duration {
         let needed =
             limits::ROUND_TRIPS_PER_ELECTION_TIMEOUT * round_trip.min(limits::MAX_ROUND_TRIP);
-        match self.fixed {
-            true => self.election_timeout,
-            false => self.election_timeout.max(needed),
+        if self.fixed {
+            self.election_timeout
+        } else {
+            self.election_timeout.max(needed)
         }
     }
 

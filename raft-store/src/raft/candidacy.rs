@@ -74,9 +74,10 @@ impl Candidacy {
 /// itself to be its own candidacy, so a leader would neither step down nor reach that peer again. Only the term is passed on,
 /// as a vote for the peer, which can no longer stand in that term.
 pub fn reported_vote(vote: Vote, me: u64, term: u64, peer: u64) -> Vote {
-    match vote.leader_id.voted_for == me && vote.leader_id.term > term {
-        true => Vote::new(vote.leader_id.term, peer),
-        false => vote,
+    if vote.leader_id.voted_for == me && vote.leader_id.term > term {
+        Vote::new(vote.leader_id.term, peer)
+    } else {
+        vote
     }
 }
 

@@ -221,9 +221,10 @@ fn tally(
     let grants =
         |id: &&u64| **id == me || responses.get(*id).is_some_and(|other| other.vote_granted);
     let agrees = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(grants).count() > voters.len();
-    match members.get_joint_config().iter().all(agrees) {
-        true => Tally::Won,
-        false => Tally::Pending,
+    if members.get_joint_config().iter().all(agrees) {
+        Tally::Won
+    } else {
+        Tally::Pending
     }
 }
 

@@ -356,12 +356,13 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     let millis = |duration: std::time::Duration| duration.as_millis() as u64;
     let (member, timers) = (network.peers.me.member, network.peers.timers);
     let heartbeat = millis(timers.heartbeat);
-    let (response_timeout, vote_timeout) = match planted(Bug::DropLateHeartbeat) {
-        true => (heartbeat, 5 * heartbeat),
-        false => (
+    let (response_timeout, vote_timeout) = if planted(Bug::DropLateHeartbeat) {
+        (heartbeat, 5 * heartbeat)
+    } else {
+        (
             millis(timers.response_timeout()),
             millis(timers.vote_timeout()),
-        ),
+        )
     };
     let raft_config = openraft::Config {
         cluster_name: "store".to_owned(),

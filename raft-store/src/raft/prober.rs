@@ -119,9 +119,10 @@ impl Prober {
         let at_leader =
             leader.and_then(|leader| Some(self.members.lock().get(&leader)?.report.committed));
         let committed = own.committed.max(at_leader.unwrap_or(0));
-        let response = match id == self.peers.me.member {
-            true => Ok(Some(own)),
-            false => self.ask(id).await,
+        let response = if id == self.peers.me.member {
+            Ok(Some(own))
+        } else {
+            self.ask(id).await
         };
         if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
             self.peers.exclude(Rejection::Removed);

@@ -178,9 +178,10 @@ impl PeerService {
     /// A request for a vote, unless the candidate lacks an entry that is known to be committed.
     fn candidate(&self, body: &[u8]) -> Result<VoteRequest, Error> {
         let request: VoteRequest = parse(body)?;
-        match self.prober.integrity.may_lead(request.last_log_id) {
-            true => Ok(request),
-            false => Err(Error::Unhealthy),
+        if self.prober.integrity.may_lead(request.last_log_id) {
+            Ok(request)
+        } else {
+            Err(Error::Unhealthy)
         }
     }
 

@@ -143,9 +143,10 @@ impl StateMachine {
                 let mut batch = proposal.into_batch();
                 let mut results = Vec::with_capacity(batch.commands.len());
                 let base = WithRows::new(&*self.engine, &self.outputs.rows);
-                let response = match self.outputs.proposals.awaits(batch.origin) {
-                    true => Respond::Wanted,
-                    false => Respond::Unwanted,
+                let response = if self.outputs.proposals.awaits(batch.origin) {
+                    Respond::Wanted
+                } else {
+                    Respond::Unwanted
                 };
                 for command in std::mem::take(&mut batch.commands) {
                     let term = log_id.leader_id.term;

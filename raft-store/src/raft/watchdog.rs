@@ -35,9 +35,10 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
             damaged_since.is_some_and(|since| since.elapsed() > limits::PROBE_INTERVAL * 3 / 2);
         if let Some(damage) = damage.filter(|_| is_reported) {
             let (cause, state_bytes) = (damage.to_string(), engine.size().0);
-            let prospect = match own.disk.require_space(STATES_PER_REPAIR * state_bytes) {
-                true => prober.prospect_of_repair(),
-                false => Prospect::Later,
+            let prospect = if own.disk.require_space(STATES_PER_REPAIR * state_bytes) {
+                prober.prospect_of_repair()
+            } else {
+                Prospect::Later
             };
             if decide(&Verdict::BadBlock(cause.clone()), prospect) == Action::AwaitRepair {
                 own.end_for_repair(Defect::Unreadable, &cause);

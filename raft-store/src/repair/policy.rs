@@ -43,9 +43,10 @@ pub enum Prospect {
 impl Prospect {
     /// `healthy_others` counts the healthy voters except this member; `voters` counts all.
     pub fn among(healthy_others: usize, voters: usize) -> Self {
-        match 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
-            true => Self::Now,
-            false => Self::Later,
+        if 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
+            Self::Now
+        } else {
+            Self::Later
         }
     }
 }

@@ -124,9 +124,10 @@ impl Source {
 
     /// The bytes from `offset` on. Reading happens on a thread of its own, a few blocks ahead of the receiver.
     pub fn stream(self: &Arc<Self>, offset: u64) -> mpsc::Receiver<Block> {
-        let ahead = match threads::simulated() {
-            true => usize::MAX >> 4,
-            false => limits::SNAPSHOT_BLOCKS_AHEAD,
+        let ahead = if threads::simulated() {
+            usize::MAX >> 4
+        } else {
+            limits::SNAPSHOT_BLOCKS_AHEAD
         };
         let (sender, receiver) = mpsc::channel(ahead);
         let source = self.clone();
@@ -162,10 +163,11 @@ impl Source {
 type Block = Result<Bytes, EngineError>;
 
 fn send(to: &mpsc::Sender<Block>, block: Block) -> Result<(), ()> {
-    match threads::simulated() {
+    if threads::simulated() {
         // A thread that all share cannot block; the channel has capacity for everything.
-        true => to.try_send(block).map_err(drop),
-        false => to.blocking_send(block).map_err(drop),
+        to.try_send(block).map_err(drop)
+    } else {
+        to.blocking_send(block).map_err(drop)
     }
 }
 

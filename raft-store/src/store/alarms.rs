@@ -118,11 +118,12 @@ impl Store {
 
     /// Nothing is read from a cluster or a member that is known to be corrupt.
     pub(super) fn check_whole(&self) -> Result<(), Error> {
-        match self.inner.view.load().alarms.has(AlarmKind::Corrupt)
+        if self.inner.view.load().alarms.has(AlarmKind::Corrupt)
             || self.inner.node.prober.integrity.is_ending()
         {
-            true => Err(Error::Corrupt),
-            false => Ok(()),
+            Err(Error::Corrupt)
+        } else {
+            Ok(())
         }
     }
 }

@@ -124,9 +124,10 @@ async fn parts(
     let (reads, waiters) = ReadIndex::new(sole_voter.clone(), leads.clone());
     let parts = Parts {
         me,
-        founders: match data_dir.identity.joined {
-            true => None,
-            false => bootstrap::founders(config, me.member, me.incarnation),
+        founders: if data_dir.identity.joined {
+            None
+        } else {
+            bootstrap::founders(config, me.member, me.incarnation)
         },
         network: startup.network.clone(),
         options: startup.options.clone(),

@@ -214,9 +214,10 @@ impl World {
         let urls = vec![url(number, 0)];
         let witness = !learner && self.random.random();
         let pending = self.call(at, move |store| async move {
-            match witness {
-                true => store.member_add_witness(urls).await,
-                false => store.member_add(urls, learner).await,
+            if witness {
+                store.member_add_witness(urls).await
+            } else {
+                store.member_add(urls, learner).await
             }
         });
         let response = self.await_response(&pending, 10_000);

@@ -47,9 +47,10 @@ fn seconds() -> u64 {
 /// Runs one seed on this thread and prints what it came to.
 fn simulate(seed: u64) -> bool {
     let memory = PathBuf::from("/dev/shm");
-    let dir = match memory.is_dir() {
-        true => tempfile::tempdir_in(memory),
-        false => tempfile::tempdir(),
+    let dir = if memory.is_dir() {
+        tempfile::tempdir_in(memory)
+    } else {
+        tempfile::tempdir()
     };
     let dir = dir.expect("a directory is made");
     // Tokio would catch a failed assertion of openraft, and a restart would hide it.

@@ -406,9 +406,10 @@ impl AsyncWrite for Stream {
                 }
             }
         }
-        let bytes = match state.is_throttled(self.write) {
-            true => &bytes[..bytes.len().min(PACKET_BYTES)],
-            false => bytes,
+        let bytes = if state.is_throttled(self.write) {
+            &bytes[..bytes.len().min(PACKET_BYTES)]
+        } else {
+            bytes
         };
         let at = match state.pipes.get_mut(&self.write) {
             Some(pipe) if !pipe.reset && pipe.bytes >= PIPE_BYTES => {

@@ -171,9 +171,10 @@ impl World {
     pub fn switch_off(&mut self, at: usize) {
         self.trace(&format!("{} is switched off", name(at)));
         self.hosts[at].starts_at = u64::MAX;
-        match self.random.random() {
-            true => self.hosts[at].kill(&self.net),
-            false => self.hosts[at].lose_power(&self.net),
+        if self.random.random() {
+            self.hosts[at].kill(&self.net)
+        } else {
+            self.hosts[at].lose_power(&self.net)
         }
     }
 

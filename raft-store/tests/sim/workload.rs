@@ -211,9 +211,10 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let asked = self.net.now();
-        let renewed = match renew {
-            true => self.store.lease_keep_alive(granted.id).await,
-            false => Err(Error::LeaseNotFound),
+        let renewed = if renew {
+            self.store.lease_keep_alive(granted.id).await
+        } else {
+            Err(Error::LeaseNotFound)
         };
         if renewed.is_ok_and(|renewed| renewed.ttl > 0) {
             let lasts = LEASE_TTL as u64 * 1_000 * MILLI;

@@ -35,9 +35,10 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
         .unwrap()
         .map(|entry| entry.unwrap().path())
     {
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => drop(found.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()))),
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            drop(found.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap())))
         }
     }
     found

@@ -38,12 +38,13 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
         Err(error) => Some(PreflightFailure {
             is_fatal: !may_be_down || !url.starts_with("https://"),
             what: format!("cannot reach {url}: {}", error.root_cause()),
-            fix: match url
+            fix: if url
                 .parse::<http::Uri>()
                 .is_ok_and(|url| url.port().is_none())
             {
-                true => "add the port to the URL: masters listen on 6443".to_owned(),
-                false => "correct the URL, or run `xebec check` on that master".to_owned(),
+                "add the port to the URL: masters listen on 6443".to_owned()
+            } else {
+                "correct the URL, or run `xebec check` on that master".to_owned()
             },
         }),
     };

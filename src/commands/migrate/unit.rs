@@ -75,11 +75,12 @@ impl Unit {
         }
         for file in files.iter().filter(|file| file.exists()) {
             for (name, value) in assignments(&read(file)?) {
-                let value = match value.starts_with(['"', '\'']) {
-                    true => words(&value)
+                let value = if value.starts_with(['"', '\'']) {
+                    words(&value)
                         .with_context(|| format!("{name} in {}", file.display()))?
-                        .join(" "),
-                    false => value,
+                        .join(" ")
+                } else {
+                    value
                 };
                 self.environment.insert(name, value);
             }

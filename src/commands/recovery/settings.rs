@@ -13,9 +13,10 @@ pub async fn run(args: SettingsArgs) -> Result<()> {
         set: args.set.into_iter().collect(),
         unset: args.unset.into_iter().collect(),
     };
-    let request = match change.set.is_empty() && change.unset.is_empty() {
-        true => Request::get(PATH).body(Vec::new())?,
-        false => Request::post(PATH).body(serde_json::to_vec(&change)?)?,
+    let request = if change.set.is_empty() && change.unset.is_empty() {
+        Request::get(PATH).body(Vec::new())?
+    } else {
+        Request::post(PATH).body(serde_json::to_vec(&change)?)?
     };
     let listing = ask(&args.cluster, request).await?;
     match args.output {

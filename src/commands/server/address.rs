@@ -32,9 +32,10 @@ pub(super) async fn changed(args: &ServerArgs, identified: &Identified) {
 
 /// Where the API listens: `0.0.0.0` would leave out an IPv6 advertise address.
 pub(super) fn listen(args: &ServerArgs, advertised: IpAddr) -> SocketAddr {
-    match args.bind_address.is_unspecified() && advertised.is_ipv6() {
-        true => (Ipv6Addr::UNSPECIFIED, args.https_port).into(),
-        false => (args.bind_address, args.https_port).into(),
+    if args.bind_address.is_unspecified() && advertised.is_ipv6() {
+        (Ipv6Addr::UNSPECIFIED, args.https_port).into()
+    } else {
+        (args.bind_address, args.https_port).into()
     }
 }
 

@@ -70,13 +70,14 @@ pub(super) fn check(args: &ServerArgs, advertised: IpAddr) -> Result<()> {
     let master = Master::new(args, advertised);
     master.check_flags(vip)?;
     let is_copy = masters::copy::is_copy(&args.data_dir.join("server"));
-    match is_copy || settings::saved_api_vip(&args.data_dir) == Some(vip) {
-        true => Ok(()),
-        false => match master.check_link(vip) {
+    if is_copy || settings::saved_api_vip(&args.data_dir) == Some(vip) {
+        Ok(())
+    } else {
+        match master.check_link(vip) {
             // The kernel reports a carrier up to a second late. The check `api-vip` shows a link that stays down.
             Err(error) if matches!(error.downcast_ref(), Some(AnnounceError::Network(_))) => Ok(()),
             checked => checked,
-        },
+        }
     }
 }
 

@@ -29,12 +29,12 @@ struct ThisMaster {
 
 impl Master for ThisMaster {
     fn pause(&self) -> Option<Pause> {
-        match self.store.is_out_of_space() {
-            true => Some(Pause::LowSpace),
-            false => self
-                .versions
+        if self.store.is_out_of_space() {
+            Some(Pause::LowSpace)
+        } else {
+            self.versions
                 .require(&SINCE, "history and undo")
-                .map(Pause::OlderMaster),
+                .map(Pause::OlderMaster)
         }
     }
 

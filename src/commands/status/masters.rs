@@ -66,9 +66,10 @@ pub async fn ask(cluster: &ClusterArgs, client: &Client) -> Result<Vec<Master>> 
         let report = async {
             // A witness has no API to ask. This shows only if the list has no report of it.
             ensure!(!member.witness, "it has no heartbeat");
-            let client = match member.id == *own {
-                true => client.clone(),
-                false => cluster.client_of(&api_url(&member, port)?).await?,
+            let client = if member.id == *own {
+                client.clone()
+            } else {
+                cluster.client_of(&api_url(&member, port)?).await?
             };
             let (members, readyz) = tokio::try_join!(member::list(&client), readyz(&client))?;
             ensure!(

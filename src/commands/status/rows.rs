@@ -72,9 +72,10 @@ fn down(members: &[Master]) -> Option<String> {
 
 fn notice(kind: &str, error: &anyhow::Error) -> Row {
     let notice = Row::new("Notice", kind).why(error.root_cause().to_string());
-    match is_forbidden(error) {
-        true => notice.status(Level::Idle, "Forbidden"),
-        false => notice.status(Level::Error, "Unavailable"),
+    if is_forbidden(error) {
+        notice.status(Level::Idle, "Forbidden")
+    } else {
+        notice.status(Level::Error, "Unavailable")
     }
 }
 

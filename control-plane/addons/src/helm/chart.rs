@@ -109,9 +109,10 @@ impl<'a> Charts<'a> {
         let lines = failures.iter().map(|((namespace, name), failure)| {
             format!("HelmChart {namespace}/{name}: {}", failure.summary)
         });
-        match failures.is_empty() {
-            true => self.check.pass(),
-            false => self.check.fail(abridged(&Vec::from_iter(lines), " | ")),
+        if failures.is_empty() {
+            self.check.pass()
+        } else {
+            self.check.fail(abridged(&Vec::from_iter(lines), " | "))
         }
     }
 

@@ -47,15 +47,18 @@ impl Source {
                     .components()
                     .all(|part| matches!(part, Component::Normal(_)))
         };
-        let in_repository = |url: &str, chart: &str| match is_below(chart) {
-            true => Ok(Self::Repository {
-                url: url.into(),
-                chart: chart.into(),
-            }),
-            false => Err(Invalid(
-                "chart",
-                "expected the name of a chart in the repository",
-            )),
+        let in_repository = |url: &str, chart: &str| {
+            if is_below(chart) {
+                Ok(Self::Repository {
+                    url: url.into(),
+                    chart: chart.into(),
+                })
+            } else {
+                Err(Invalid(
+                    "chart",
+                    "expected the name of a chart in the repository",
+                ))
+            }
         };
         if !content.is_empty() {
             let archive = BASE64_STANDARD.decode(String::from_iter(content.split_whitespace()));
@@ -195,9 +198,10 @@ impl Inputs {
         self.upgrade_flags.push(format!("--values={name}"));
         self.files.push((name, values));
         let bytes: usize = self.files.iter().map(|(_, content)| content.len()).sum();
-        match bytes > MAX_MIB << 20 || self.files.len() > MAX_SOURCES {
-            true => Err(TooLarge(MAX_MIB, MAX_SOURCES)),
-            false => Ok(()),
+        if bytes > MAX_MIB << 20 || self.files.len() > MAX_SOURCES {
+            Err(TooLarge(MAX_MIB, MAX_SOURCES))
+        } else {
+            Ok(())
         }
     }
 

@@ -149,9 +149,10 @@ impl DevicePermissions {
             return Vec::new();
         }
         let user = &attributes.user;
-        let prefixes: &[&str] = match is_on_node_of(user, object) {
-            true => &["associated-node:", "arbitrary-node:"],
-            false => &["arbitrary-node:"],
+        let prefixes: &[&str] = if is_on_node_of(user, object) {
+            &["associated-node:", "arbitrary-node:"]
+        } else {
+            &["arbitrary-node:"]
         };
         let verbs: Vec<String> = prefixes
             .iter()

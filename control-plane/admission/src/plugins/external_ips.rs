@@ -31,13 +31,13 @@ impl Admission for DenyServiceExternalIps {
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
-        match addresses(attributes.object.as_ref()).is_subset(&addresses(attributes.old.as_deref()))
-        {
-            true => Ok(()),
-            false => Err(forbid(
+        if addresses(attributes.object.as_ref()).is_subset(&addresses(attributes.old.as_deref())) {
+            Ok(())
+        } else {
+            Err(forbid(
                 attributes,
                 "Use of external IPs is denied by admission control",
-            )),
+            ))
         }
     }
 }

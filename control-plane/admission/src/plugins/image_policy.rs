@@ -95,9 +95,10 @@ impl ImagePolicyWebhook {
 }
 
 fn review(attributes: &Attributes, pod: &Value) -> Value {
-    let lists: &[&str] = match attributes.subresource.is_empty() {
-        true => &["containers", "initContainers"],
-        false => &["ephemeralContainers"],
+    let lists: &[&str] = if attributes.subresource.is_empty() {
+        &["containers", "initContainers"]
+    } else {
+        &["ephemeralContainers"]
     };
     let containers = lists.iter().flat_map(|list| pod.list(&["spec", list]));
     let containers: Vec<_> = containers

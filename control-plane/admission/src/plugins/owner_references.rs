@@ -36,12 +36,13 @@ impl OwnerReferencesPermissionEnforcement {
         message: &str,
     ) -> Result<(), Status> {
         let decision = self.authorization.decide(&attributes.user, query);
-        match decision.is_allowed() {
-            true => Ok(()),
-            false => Err(forbid(
+        if decision.is_allowed() {
+            Ok(())
+        } else {
+            Err(forbid(
                 attributes,
                 format!("{message}: {}, <nil>", decision.reason),
-            )),
+            ))
         }
     }
 

@@ -151,9 +151,10 @@ impl Admission for ParamPermissions {
                 if object["spec"]["paramKind"].is_null() || same("paramKind") {
                     return Ok(());
                 }
-                let kind = match attributes.resource.starts_with('v') {
-                    true => "ValidatingAdmissionPolicy",
-                    false => "MutatingAdmissionPolicy",
+                let kind = if attributes.resource.starts_with('v') {
+                    "ValidatingAdmissionPolicy"
+                } else {
+                    "MutatingAdmissionPolicy"
                 };
                 ("paramKind", kind, self.check_policy(attributes, object))
             }
@@ -161,15 +162,16 @@ impl Admission for ParamPermissions {
                 if object["spec"]["paramRef"].is_null() || same("paramRef") && same("policyName") {
                     return Ok(());
                 }
-                let (kind, policies) = match bindings.starts_with('v') {
-                    true => (
+                let (kind, policies) = if bindings.starts_with('v') {
+                    (
                         "ValidatingAdmissionPolicyBinding",
                         "validatingadmissionpolicies",
-                    ),
-                    false => (
+                    )
+                } else {
+                    (
                         "MutatingAdmissionPolicyBinding",
                         "mutatingadmissionpolicies",
-                    ),
+                    )
                 };
                 let outcome = self.check_binding(attributes, object, policies).await;
                 ("paramRef", kind, outcome)

@@ -108,12 +108,12 @@ impl Admission for PodTolerationRestriction {
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let is_new = attributes.operation == Operation::Create;
-        let mut added = match is_new {
-            true => self
-                .of_namespace(attributes, DEFAULTS)
+        let mut added = if is_new {
+            self.of_namespace(attributes, DEFAULTS)
                 .await?
-                .unwrap_or_else(|| self.configuration.default.clone()),
-            false => Vec::new(),
+                .unwrap_or_else(|| self.configuration.default.clone())
+        } else {
+            Vec::new()
         };
         let mut all = of_pod(attributes)?;
         let Some(pod) = &mut attributes.object else {

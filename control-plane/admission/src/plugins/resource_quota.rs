@@ -84,9 +84,12 @@ impl ResourceQuota {
                 format!("failed quota: {}: {missing}", quota.name()),
             ));
         }
-        let of = |object: &Value| match scope::matches(quota, group, resource, object) {
-            true => usage::of(&*self.reader, group, resource, object),
-            false => ResourceList::new(),
+        let of = |object: &Value| {
+            if scope::matches(quota, group, resource, object) {
+                usage::of(&*self.reader, group, resource, object)
+            } else {
+                ResourceList::new()
+            }
         };
         let mut delta = of(object);
         for (name, amount) in attributes.old.as_deref().map(of).unwrap_or_default() {

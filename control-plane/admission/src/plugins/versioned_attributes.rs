@@ -48,12 +48,13 @@ impl VersionedAttributes {
         mapping: ResourceMapping,
     ) -> Result<Self, Status> {
         let own = request_mapping(write);
-        let converted = match own.kind == mapping.kind {
-            true => None,
-            false => Some(Converted {
+        let converted = if own.kind == mapping.kind {
+            None
+        } else {
+            Some(Converted {
                 object: converted(interfaces, write.object.as_ref(), &own, &mapping).await?,
                 old: converted(interfaces, write.old.as_deref(), &own, &mapping).await?,
-            }),
+            })
         };
         Ok(Self::new(mapping, converted))
     }

@@ -48,9 +48,10 @@ pub struct WebhookError {
 impl WebhookError {
     /// No response at all.
     pub(super) fn transport(url: &str, reason: &str) -> Self {
-        let message = match url.starts_with("https") {
-            true => format!("Post {}: {reason}", go_quote(url)),
-            false => "webhook configuration must have either service or URL".to_owned(),
+        let message = if url.starts_with("https") {
+            format!("Post {}: {reason}", go_quote(url))
+        } else {
+            "webhook configuration must have either service or URL".to_owned()
         };
         Self { code: 503, message }
     }
@@ -94,12 +95,11 @@ pub(super) async fn read(
 /// The response's body, if it is text.
 fn text(headers: &HeaderMap, body: &[u8]) -> String {
     let kind = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
-    match kind.is_none_or(|kind| kind.starts_with("text/")) {
-        true => {
-            let body = &body[..body.len().min(ERROR_TEXT_BYTES)];
-            String::from_utf8_lossy(body).trim().to_owned()
-        }
-        false => "unknown".to_owned(),
+    if kind.is_none_or(|kind| kind.starts_with("text/")) {
+        let body = &body[..body.len().min(ERROR_TEXT_BYTES)];
+        String::from_utf8_lossy(body).trim().to_owned()
+    } else {
+        "unknown".to_owned()
     }
 }
 

@@ -44,11 +44,12 @@ pub(crate) async fn proxy(
         Err(error) => return Ok(refuse(StatusCode::INTERNAL_SERVER_ERROR, error)),
     };
     let asked = flow_control::release_while(Box::pin(ask(cx, transport, body)));
-    let response = match cx.info.is_resource {
-        true => asked.await,
-        false => timeout(DISCOVERY_TIMEOUT, asked)
+    let response = if cx.info.is_resource {
+        asked.await
+    } else {
+        timeout(DISCOVERY_TIMEOUT, asked)
             .await
-            .unwrap_or(Err(RemoteError::Timeout)),
+            .unwrap_or(Err(RemoteError::Timeout))
     };
     let response = match response {
         Ok(response) => response,

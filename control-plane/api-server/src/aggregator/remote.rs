@@ -251,9 +251,10 @@ impl Transport {
         (location, bundle, is_insecure): &(Location, String, bool),
     ) -> Result<Self, RemoteError> {
         let bundle = STANDARD.decode(bundle).map_err(RemoteError::CaBundle)?;
-        let trust = match is_insecure {
-            true => Trust::SkipVerify,
-            false => Trust::Bundle(&bundle),
+        let trust = if is_insecure {
+            Trust::SkipVerify
+        } else {
+            Trust::Bundle(&bundle)
         };
         let mut tls =
             client_tls(trust, all.identity.clone()).map_err(|e| RemoteError::Tls(e.into()))?;

@@ -43,9 +43,10 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
     };
     let whole = |resource: &Value| {
         let plural = resource.text(&["name"]);
-        let scope = match resource.flag(&["namespaced"]) {
-            true => "Namespaced",
-            false => "Cluster",
+        let scope = if resource.flag(&["namespaced"]) {
+            "Namespaced"
+        } else {
+            "Cluster"
         };
         let mut entry = Map::new();
         let mut put = |field: &str, value: Value| {

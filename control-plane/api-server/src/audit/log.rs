@@ -143,9 +143,10 @@ fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut 
                 }
                 Message::Flush(done) => waiting.push(done),
             }
-            next = match batch.len() < BATCH_BYTES {
-                true => lines.try_recv().ok(),
-                false => None,
+            next = if batch.len() < BATCH_BYTES {
+                lines.try_recv().ok()
+            } else {
+                None
             };
         }
         if let Err(error) = output.write(&batch) {

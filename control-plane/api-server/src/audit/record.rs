@@ -311,9 +311,10 @@ fn as_json(body: &Bytes, whole: bool) -> Bytes {
         return body.clone();
     }
     let schema = Schema::global();
-    let object = match whole {
-        true => decode_protobuf(schema, body, ("", "")).ok(),
-        false => protobuf_metadata(schema, body).map(|metadata| json!({"metadata": metadata})),
+    let object = if whole {
+        decode_protobuf(schema, body, ("", "")).ok()
+    } else {
+        protobuf_metadata(schema, body).map(|metadata| json!({"metadata": metadata}))
     };
     object.map_or_else(Bytes::new, |object| object.to_string().into())
 }

@@ -167,9 +167,10 @@ fn borrowed(objects: &[Arc<Value>]) -> Vec<&Value> {
 }
 
 fn dangling(level: &str, exists: bool) -> Value {
-    let (status, reason, end) = match exists {
-        true => ("False", "Found", "and it exists"),
-        false => ("True", "NotFound", "but there is no such object"),
+    let (status, reason, end) = if exists {
+        ("False", "Found", "and it exists")
+    } else {
+        ("True", "NotFound", "but there is no such object")
     };
     let message = format!(
         "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"

@@ -22,9 +22,10 @@ pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
             ))
         })?,
     };
-    let timeout = match timeout.is_positive() {
-        true => REQUEST_TIMEOUT.min(timeout.unsigned_abs()),
-        false => REQUEST_TIMEOUT,
+    let timeout = if timeout.is_positive() {
+        REQUEST_TIMEOUT.min(timeout.unsigned_abs())
+    } else {
+        REQUEST_TIMEOUT
     };
     Ok(Instant::now() + timeout)
 }

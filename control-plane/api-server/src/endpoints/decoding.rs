@@ -111,10 +111,11 @@ pub(crate) fn object(
     let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
     cx.recorder.decoded(&value);
     let given = value.kind().to_owned();
-    let kind = match resource.kind.is_custom() && !given.is_empty() {
+    let kind = if resource.kind.is_custom() && !given.is_empty() {
         // It is checked with the rest of the object.
-        true => &*given,
-        false => expected.kind,
+        &*given
+    } else {
+        expected.kind
     };
     check_kind(&mut value, &Expected { kind, ..expected })?;
     let mut found = duplicates;
@@ -229,9 +230,10 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(
         api_version: value.api_version(),
         kind: value.kind(),
     };
-    match (found.api_version, found.kind) == (expected.api_version, expected.kind) {
-        true => Ok(()),
-        false => Err(foreign(&found, expected)),
+    if (found.api_version, found.kind) == (expected.api_version, expected.kind) {
+        Ok(())
+    } else {
+        Err(foreign(&found, expected))
     }
 }
 

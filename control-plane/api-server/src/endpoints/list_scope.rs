@@ -20,15 +20,17 @@ impl Context {
         let is_watch = info.verb == "watch";
         query.check_list(is_watch)?;
         // A cluster-scoped kind is in no namespace, though the path of a Namespace names one.
-        let namespace = match resource.kind.namespaced {
-            true => info.namespace.as_str(),
-            false => "",
+        let namespace = if resource.kind.namespaced {
+            info.namespace.as_str()
+        } else {
+            ""
         };
         let selection =
             Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
-        let name = match info.is_named {
-            true => Some(info.name.as_str()),
-            false => selection.name(),
+        let name = if info.is_named {
+            Some(info.name.as_str())
+        } else {
+            selection.name()
         };
         if info.is_named && !query.field_selector.is_empty() && selection.name() != name {
             let why = "fieldSelector metadata.name doesn't match requested name";

@@ -153,9 +153,10 @@ pub(crate) async fn list(
             resource.api_version,
             serde_json::to_string(meta).map_err(Status::internal_error)?
         );
-        let items = match resource.kind.is_custom() {
-            true => Items::Json,
-            false => Items::UntypedJson,
+        let items = if resource.kind.is_custom() {
+            Items::Json
+        } else {
+            Items::UntypedJson
         };
         let body = ListBody::new(head.into(), objects, b"]}\n", items);
         return Ok(Response::new(
@@ -169,9 +170,10 @@ pub(crate) async fn list(
     };
     let bytes: usize = objects.iter().map(|o| o.json_len()).sum();
     let mut pieces = ListPieces::new(cx, serializer, resource, meta, objects)?;
-    let body = match bytes < SMALL_BYTES {
-        true => ResponseBody::Bytes(pieces.try_fold(Vec::new(), joined)?.into()),
-        false => ResponseBody::Pieces(Box::new(pieces.map(|p| p.map_err(std::io::Error::other)))),
+    let body = if bytes < SMALL_BYTES {
+        ResponseBody::Bytes(pieces.try_fold(Vec::new(), joined)?.into())
+    } else {
+        ResponseBody::Pieces(Box::new(pieces.map(|p| p.map_err(std::io::Error::other))))
     };
     Ok(Response::new(
         StatusCode::OK,

@@ -45,9 +45,10 @@ pub(crate) async fn run(
     if cx.info.is_named && objects.is_empty() {
         return Err(measured.not_found(&cx.info.name));
     }
-    let items = match resource.kind.namespaced {
-        true => pods(&core.scraper, &objects).await,
-        false => nodes(&core.scraper, &objects).await,
+    let items = if resource.kind.namespaced {
+        pods(&core.scraper, &objects).await
+    } else {
+        nodes(&core.scraper, &objects).await
     };
     if cx.info.is_named {
         let [item] = &items[..] else {

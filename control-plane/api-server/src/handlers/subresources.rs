@@ -72,9 +72,12 @@ pub(crate) async fn run(
     let row = resource
         .kind
         .subresource(&info.subresource)
-        .ok_or_else(|| match resource.kind.is_custom() {
-            true => resource.not_found(&info.name),
-            false => Status::no_such_path(),
+        .ok_or_else(|| {
+            if resource.kind.is_custom() {
+                resource.not_found(&info.name)
+            } else {
+                Status::no_such_path()
+            }
         })?;
     // Proxies pass on requests that the API itself knows no verb for.
     let passed_on = info.subresource == "proxy" && cx.method == http::Method::OPTIONS;

@@ -111,18 +111,20 @@ async fn run_on(
     if !has_route(&resource.kind, &cx.info) {
         return Err(Status::no_such_path());
     }
-    match cx.info.subresource.is_empty() {
-        true => run_verb(core, cx, resource, body).await,
-        false => Box::pin(subresources::run(core, cx, resource, body)).await,
+    if cx.info.subresource.is_empty() {
+        run_verb(core, cx, resource, body).await
+    } else {
+        Box::pin(subresources::run(core, cx, resource, body)).await
     }
 }
 
 /// Whether a path of this form leads to the kind. Permissions in a namespace were enough to get here, so that nothing but what
 /// is in it may be reached through it.
 fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
-    let scope_matches = match kind.namespaced {
-        true => info.in_namespace || !info.is_named,
-        false => !info.in_namespace,
+    let scope_matches = if kind.namespaced {
+        info.in_namespace || !info.is_named
+    } else {
+        !info.in_namespace
     };
     let watches_part = info.verb == "watch" && !info.subresource.is_empty();
     scope_matches && !watches_part && (info.rest.is_empty() || info.subresource == "proxy")

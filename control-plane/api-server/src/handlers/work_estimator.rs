@@ -117,9 +117,12 @@ fn is_plain(cx: &Context) -> bool {
 /// Steps that a scan takes for each object.
 fn steps_per_object(query: &Query) -> usize {
     // Every term has its comma, also those within a set.
-    let terms = |selector: &str| match selector.is_empty() {
-        true => 0,
-        false => 1 + selector.bytes().filter(|b| *b == b',').count(),
+    let terms = |selector: &str| {
+        if selector.is_empty() {
+            0
+        } else {
+            1 + selector.bytes().filter(|b| *b == b',').count()
+        }
     };
     let into_the_past =
         !query.continue_token.is_empty() || !matches!(query.resource_version.as_str(), "" | "0");

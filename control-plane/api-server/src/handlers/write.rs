@@ -134,13 +134,13 @@ pub(crate) async fn put(
     extra_ops
         .ops
         .extend(recorded(core, cx, resource, current, Some(&value)).await?);
-    let lease = match resource.stored("write")?.prefix == EVENTS_PREFIX {
-        true => core
-            .event_leases
+    let lease = if resource.stored("write")?.prefix == EVENTS_PREFIX {
+        core.event_leases
             .current(core.store.as_ref())
             .await
-            .map_err(from_store)?,
-        false => 0,
+            .map_err(from_store)?
+    } else {
+        0
     };
     let op = Op::Put {
         key: stored_at.clone(),

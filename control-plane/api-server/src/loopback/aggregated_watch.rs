@@ -118,9 +118,10 @@ impl Reflector {
                 Err(status) => {
                     tracing::warn!(path, %status, "failed to list the objects of an aggregated API");
                     // Who waits for all that exists does not wait for a server that is away.
-                    match is_first {
-                        true => self.emit(RawEvent::Synced).await,
-                        false => Ok(()),
+                    if is_first {
+                        self.emit(RawEvent::Synced).await
+                    } else {
+                        Ok(())
                     }
                 }
             };

@@ -81,9 +81,10 @@ impl ObjectInterfaces for Loopback {
         };
         decoding::check_kind(object, &expected).map_err(internal)?;
         let resource = resource(self.core()?, form)?;
-        match resource.kind.kind == form.kind.kind {
-            true => decoding::complete_or(&resource, object, |error| Status::internal_error(error)),
-            false => virtual_resources::typed(&expected, object).map_err(internal),
+        if resource.kind.kind == form.kind.kind {
+            decoding::complete_or(&resource, object, |error| Status::internal_error(error))
+        } else {
+            virtual_resources::typed(&expected, object).map_err(internal)
         }
     }
 

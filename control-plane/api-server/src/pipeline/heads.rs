@@ -29,11 +29,12 @@ pub(super) fn reserve(request: &Request) -> Result<Option<Reservation<'static>>,
         return Ok(None);
     }
     let mut reservation = HEADS.reservation(flow_control::hash(request.remote));
-    match reservation.grow_to(bytes) {
-        true => Ok(Some(reservation)),
-        false => Err(Status::too_many_requests(
+    if reservation.grow_to(bytes) {
+        Ok(Some(reservation))
+    } else {
+        Err(Status::too_many_requests(
             "Too many requests with large headers, please try again later.",
             1,
-        )),
+        ))
     }
 }

@@ -115,24 +115,25 @@ impl ProxyPrefix {
     pub(super) fn location(&self, text: &str, server: &str, asked: &str) -> Option<String> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
         let has_host = rest.len() != text.len() || text.starts_with("//");
-        let (host, path) = match has_host {
-            true => {
-                let rest = rest.trim_start_matches('/');
-                rest.split_at(rest.find('/').unwrap_or(rest.len()))
-            }
-            false => ("", text),
+        let (host, path) = if has_host {
+            let rest = rest.trim_start_matches('/');
+            rest.split_at(rest.find('/').unwrap_or(rest.len()))
+        } else {
+            ("", text)
         };
         let is_own = host.is_empty() || host == server || host == asked;
         if !is_own || !path.starts_with('/') {
             return None;
         }
-        let origin = match has_host && host == asked {
-            true => &text[..text.len() - path.len()],
-            false => "",
+        let origin = if has_host && host == asked {
+            &text[..text.len() - path.len()]
+        } else {
+            ""
         };
-        let prefix = match path.starts_with(&self.prefix) {
-            true => "",
-            false => &self.prefix,
+        let prefix = if path.starts_with(&self.prefix) {
+            ""
+        } else {
+            &self.prefix
         };
         Some(format!("{origin}{prefix}{path}"))
     }

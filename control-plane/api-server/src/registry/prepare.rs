@@ -285,9 +285,10 @@ pub(crate) fn invalid(
         return Ok(());
     }
     // Clients may give a custom resource another kind, which is one of the errors.
-    let kind = match resource.kind.is_custom() {
-        true => object.kind(),
-        false => &resource.kind.kind,
+    let kind = if resource.kind.is_custom() {
+        object.kind()
+    } else {
+        &resource.kind.kind
     };
     Err(Status::invalid(
         &resource.kind.storage_group,

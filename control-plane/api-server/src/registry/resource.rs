@@ -232,9 +232,10 @@ impl Resource {
             .await?
         else {
             let cache = self.stored("get")?;
-            return match cache.holds_objects() {
-                true => Ok(cache.get(key)),
-                false => caches.get_stored(cache, key).await.map_err(from_store),
+            return if cache.holds_objects() {
+                Ok(cache.get(key))
+            } else {
+                caches.get_stored(cache, key).await.map_err(from_store)
             };
         };
         match source.get(key) {

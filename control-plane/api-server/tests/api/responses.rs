@@ -23,9 +23,10 @@ async fn content(server: &Server, path: &str, headers: &str) -> (String, Vec<u8>
 /// The items or rows of a list.
 fn items(head: &str, content: &[u8]) -> (Value, Vec<Value>) {
     let text = std::str::from_utf8(content).expect("UTF-8");
-    let mut list: Value = match head.contains("application/yaml") {
-        true => serde_saphyr::from_str(text).expect("YAML"),
-        false => serde_json::from_str(text).expect("JSON"),
+    let mut list: Value = if head.contains("application/yaml") {
+        serde_saphyr::from_str(text).expect("YAML")
+    } else {
+        serde_json::from_str(text).expect("JSON")
     };
     let items = ["items", "rows"].map(|field| list[field].take());
     let items = items.into_iter().find_map(|items| match items {

@@ -18,9 +18,10 @@ fn root(kind: &Kind, version: &str) -> String {
 /// Paths that a right in the namespace `mm`, or one to an object of this name somewhere, must not make useful.
 fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
     let plural = &kind.plural;
-    let object = match kind.namespaced {
-        true => format!("{plural}/mm"),
-        false => format!("namespaces/mm/{plural}/mm"),
+    let object = if kind.namespaced {
+        format!("{plural}/mm")
+    } else {
+        format!("namespaces/mm/{plural}/mm")
     };
     let mut paths = vec![format!("{root}/{object}"), format!("{root}/watch/{object}")];
     let parts = kind.subresources.iter();

@@ -236,9 +236,10 @@ async fn no_version_changes_what_a_write_means_and_every_write_stores_in_the_sto
             );
             let found = (after.0["apiVersion"].clone(), after.0["spec"].clone());
             let expected = (api_version(storage).into(), spec(storage, &model.values));
-            match is_taken {
-                true => assert_eq!(found, expected, "{name}, step {step}"),
-                false => assert_eq!(after, before, "{name}, step {step}"),
+            if is_taken {
+                assert_eq!(found, expected, "{name}, step {step}")
+            } else {
+                assert_eq!(after, before, "{name}, step {step}")
             }
         }
     }

@@ -6,10 +6,10 @@ use super::*;
 
 /// Adds a key to ConfigMaps that have another one.
 async fn adds(key: &'static str, where_there_is: &'static str) -> HookServer {
-    let response = move |request: &Value| match request["object"]["data"][where_there_is].is_null()
-    {
-        true => allowed(),
-        false => {
+    let response = move |request: &Value| {
+        if request["object"]["data"][where_there_is].is_null() {
+            allowed()
+        } else {
             let path = format!("/data/{key}");
             patched(&json!([{"op": "add", "path": path, "value": "yes"}]))
         }

@@ -42,9 +42,10 @@ async fn strict_about_maps() -> HookServer {
             Value::Null => &request["oldObject"],
             object => object,
         };
-        match object["data"]["k"] == "disallow" {
-            true => denied("the configmap contains unwanted key and value"),
-            false => allowed(),
+        if object["data"]["k"] == "disallow" {
+            denied("the configmap contains unwanted key and value")
+        } else {
+            allowed()
         }
     };
     HookServer::start(response).await

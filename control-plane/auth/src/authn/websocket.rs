@@ -38,9 +38,10 @@ pub(super) fn protocol_token(headers: &HeaderMap) -> Result<Option<String>, &'st
         .map_err(|_| "invalid base64.bearer.authorization token encoding")?;
     let token =
         String::from_utf8(token).map_err(|_| "invalid base64.bearer.authorization token")?;
-    match others.is_empty() && !token.is_empty() {
-        true => Err("missing additional subprotocol"),
-        false => Ok(Some(token).filter(|token| !token.is_empty())),
+    if others.is_empty() && !token.is_empty() {
+        Err("missing additional subprotocol")
+    } else {
+        Ok(Some(token).filter(|token| !token.is_empty()))
     }
 }
 

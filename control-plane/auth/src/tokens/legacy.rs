@@ -97,12 +97,13 @@ impl ServiceAccountTokens {
         Some(self.check_legacy(token, &claims, now).and_then(|user| {
             let own = self.accepted_audiences();
             let good_for: Vec<_> = target.iter().filter(|a| own.contains(a)).cloned().collect();
-            match good_for.is_empty() {
-                true => Err(TokenError::Audience {
+            if good_for.is_empty() {
+                Err(TokenError::Audience {
                     token: own.to_vec(),
                     target: target.to_vec(),
-                }),
-                false => Ok((user, good_for)),
+                })
+            } else {
+                Ok((user, good_for))
             }
         }))
     }

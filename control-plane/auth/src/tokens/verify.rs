@@ -187,12 +187,13 @@ pub(crate) fn common_audiences(
         .filter(|one| own.contains(one))
         .cloned()
         .collect();
-    match common.is_empty() {
-        true => Err(TokenError::Audience {
+    if common.is_empty() {
+        Err(TokenError::Audience {
             token: token.to_vec(),
             target: target.to_vec(),
-        }),
-        false => Ok(common),
+        })
+    } else {
+        Ok(common)
     }
 }
 

@@ -155,9 +155,10 @@ impl<'s> Unifier<'s> {
 
     /// The type with all that is settled put in. What is still open becomes `dyn` at the end.
     pub(super) fn settled(&mut self, kind: &Type<'s>, at_end: bool) -> Type<'s> {
-        let settled = match self.enter() {
-            true => self.settled_parts(kind, at_end),
-            false => Type::Dyn,
+        let settled = if self.enter() {
+            self.settled_parts(kind, at_end)
+        } else {
+            Type::Dyn
         };
         self.nested -= 1;
         settled

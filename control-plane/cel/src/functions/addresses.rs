@@ -190,9 +190,10 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, ParseError<'_>> {
             &text[text.rfind("::").unwrap_or(0) + 1..],
         ));
     }
-    match text.split(':').count() > 8 {
-        true => Err(("trailing garbage after address", "")),
-        false => Err(("address string too short", "")),
+    if text.split(':').count() > 8 {
+        Err(("trailing garbage after address", ""))
+    } else {
+        Err(("address string too short", ""))
     }
 }
 
@@ -212,9 +213,10 @@ fn parse_address(text: &str) -> Result<IpAddr, String> {
     };
     let address = parsed.map_err(|(why, at)| {
         let quoted = go_quote(text);
-        let at = match at.is_empty() {
-            true => String::new(),
-            false => format!(" (at {})", go_quote(at)),
+        let at = if at.is_empty() {
+String::new()
+} else {
+format!(" (at {})", go_quote(at))
         };
         format!(
             "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): {why}{at}"
@@ -249,9 +251,10 @@ fn parse_network(text: &str) -> Result<Cidr, String> {
     let Some((address, length)) = text.rsplit_once('/') else {
         return reject("no '/'".to_owned());
     };
-    let parsed = match address.contains(':') {
-        true => parse_v6(address).map(IpAddr::V6),
-        false => parse_v4(address).map(IpAddr::V4),
+    let parsed = if address.contains(':') {
+        parse_v6(address).map(IpAddr::V6)
+    } else {
+        parse_v4(address).map(IpAddr::V4)
     };
     let address = match parsed {
         Ok(address) => address,

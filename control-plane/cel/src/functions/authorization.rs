@@ -120,10 +120,13 @@ fn path<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
         [
             Value::Library(Library::Authorization(question)),
             Value::String(path),
-        ] if matches!(question.step, Step::Authorizer) => match path.trim().is_empty() {
-            true => Err("path must not be empty".into()),
-            false => Ok(next(question, Step::Path(path.to_string()))),
-        },
+        ] if matches!(question.step, Step::Authorizer) => {
+            if path.trim().is_empty() {
+                Err("path must not be empty".into())
+            } else {
+                Ok(next(question, Step::Path(path.to_string())))
+            }
+        }
         _ => Err(Error::no_such_overload()),
     }
 }

@@ -168,9 +168,12 @@ fn whole(out: &mut String, letter: char, number: u64) -> std::fmt::Result {
 }
 
 fn hex(out: &mut String, bytes: &[u8], upper: bool) -> std::fmt::Result {
-    bytes.iter().try_for_each(|byte| match upper {
-        true => write!(out, "{byte:02X}"),
-        false => write!(out, "{byte:02x}"),
+    bytes.iter().try_for_each(|byte| {
+        if upper {
+            write!(out, "{byte:02X}")
+        } else {
+            write!(out, "{byte:02x}")
+        }
     })
 }
 

@@ -262,15 +262,16 @@ fn split<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'
     while values.len() + 1 < most {
         let rest = &text[start..];
         // Without a separator, characters are taken apart.
-        let (end, next) = match separator.is_empty() {
-            true => match rest.chars().next().map(char::len_utf8) {
+        let (end, next) = if separator.is_empty() {
+            match rest.chars().next().map(char::len_utf8) {
                 Some(length) if length < rest.len() => (start + length, start + length),
                 _ => break,
-            },
-            false => match rest.find(&**separator) {
+            }
+        } else {
+            match rest.find(&**separator) {
                 Some(byte) => (start + byte, start + byte + separator.len()),
                 None => break,
-            },
+            }
         };
         tracker.step(4)?;
         values.push(part(text, start..end));

@@ -92,14 +92,15 @@ impl Url {
             None => (rest, None),
         };
         if !rest.starts_with('/') {
-            return match scheme.is_empty() {
-                true => Err("invalid URI for request".to_owned()),
+            return if scheme.is_empty() {
+                Err("invalid URI for request".to_owned())
+            } else {
                 // `mailto:someone` has no parts.
-                false => Ok(Url {
+                Ok(Url {
                     scheme,
                     query,
                     ..Url::default()
-                }),
+                })
             };
         }
         let (authority, path) = match rest.strip_prefix("//") {
@@ -148,9 +149,10 @@ impl Url {
         }
         let mut escaped = String::new();
         for byte in self.path.bytes() {
-            match is_plain(byte) {
-                true => escaped.push(char::from(byte)),
-                false => escaped.push_str(&format!("%{byte:02X}")),
+            if is_plain(byte) {
+                escaped.push(char::from(byte))
+            } else {
+                escaped.push_str(&format!("%{byte:02X}"))
             }
         }
         escaped

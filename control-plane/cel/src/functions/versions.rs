@@ -145,15 +145,16 @@ fn check_part(part: &str, empty: &str, name: &str) -> Result<(), String> {
     if part.is_empty() {
         return Err(empty.to_owned());
     }
-    match part
+    if part
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     {
-        true => Ok(()),
-        false => Err(format!(
+        Ok(())
+    } else {
+        Err(format!(
             "Invalid character(s) found in {name} {}",
             go_quote(part)
-        )),
+        ))
     }
 }
 

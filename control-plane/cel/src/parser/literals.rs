@@ -10,9 +10,10 @@ impl Parser<'_, '_> {
     pub(super) fn literal(&mut self) -> Option<Expression> {
         let first = self.token();
         let negative = first.is("-");
-        let token = match negative {
-            true => *self.tokens.get(self.at + 1)?,
-            false => first,
+        let token = if negative {
+            *self.tokens.get(self.at + 1)?
+        } else {
+            first
         };
         let value = match (token.kind, token.text) {
             (TokenKind::Int, text) => int(text, negative)

@@ -47,9 +47,10 @@ impl<'v> Interpreter<'_, 'v> {
             Value::Map(map) => {
                 let mut decided = None;
                 for key in map.keys() {
-                    let value = match node.two {
-                        true => map.get(&key)?.unwrap_or(Value::Null),
-                        false => Value::Null,
+                    let value = if node.two {
+                        map.get(&key)?.unwrap_or(Value::Null)
+                    } else {
+                        Value::Null
                     };
                     decided = self.element(node, key, value, false, &mut gathered)?;
                     if decided.is_some() {

@@ -78,9 +78,10 @@ impl<'e> Planner<'e> {
                 optional,
             } => {
                 let operand = self.boxed(operand)?;
-                match optional {
-                    true => Node::OptionalSelect(operand, field.as_str().into()),
-                    false => Node::Select(operand, field.as_str().into()),
+                if optional {
+                    Node::OptionalSelect(operand, field.as_str().into())
+                } else {
+                    Node::Select(operand, field.as_str().into())
                 }
             }
             Kind::Has { operand, field } => Node::Has(self.boxed(operand)?, field.as_str().into()),

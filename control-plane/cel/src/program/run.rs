@@ -69,9 +69,10 @@ impl<'v> Interpreter<'_, 'v> {
                 let operand = self.run(operand)?;
                 self.tracker.spend(1)?;
                 if let Value::Variables = operand {
-                    return match self.activation.has_composed(field) {
-                        true => Ok(Value::optional(Some(self.select(&operand, field)?))),
-                        false => Ok(Value::Optional(None)),
+                    return if self.activation.has_composed(field) {
+                        Ok(Value::optional(Some(self.select(&operand, field)?)))
+                    } else {
+                        Ok(Value::Optional(None))
                     };
                 }
                 optional_index(&operand, &Value::text(&**field))

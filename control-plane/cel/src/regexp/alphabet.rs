@@ -82,9 +82,12 @@ impl Alphabet {
         if text.is_ascii() {
             return Cow::Borrowed(text);
         }
-        let stand_in = |c: char| match c.is_ascii() {
-            true => c,
-            false => self.runs[self.run(c.into())].1,
+        let stand_in = |c: char| {
+            if c.is_ascii() {
+                c
+            } else {
+                self.runs[self.run(c.into())].1
+            }
         };
         Cow::Owned(text.chars().map(stand_in).collect())
     }

@@ -40,9 +40,10 @@ fn untyped(json: &Json) -> Value<'_> {
 
 fn typed<'v>(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error> {
     if json.is_null() {
-        return match schema.is_nullable() {
-            true => Ok(Value::Null),
-            false => Err("invalid data, got null for schema with nullable=false".into()),
+        return if schema.is_nullable() {
+            Ok(Value::Null)
+        } else {
+            Err("invalid data, got null for schema with nullable=false".into())
         };
     }
     Ok(match (schema.shape(), json) {

@@ -142,9 +142,10 @@ pub(super) fn by_share(
     target: i64,
 ) -> (i32, i64) {
     let ratio = value as f64 / (target as f64 * f64::from(running));
-    let replicas = match calculator.tolerances.allow(ratio) {
-        true => running,
-        false => rounded_up(value as f64 / target as f64),
+    let replicas = if calculator.tolerances.allow(ratio) {
+        running
+    } else {
+        rounded_up(value as f64 / target as f64)
     };
     let share = (value as f64 / f64::from(running.max(1))).ceil();
     (replicas, share as i64)
@@ -177,9 +178,10 @@ fn propose(
     let more = ratio > 1.0;
     let counts_unready = more && !groups.unready.is_empty();
     if !counts_unready && groups.missing.is_empty() {
-        return Ok(match calculator.tolerances.allow(ratio) {
-            true => (replicas, average),
-            false => (rounded_up(ratio * f64::from(groups.ready)), average),
+        return Ok(if calculator.tolerances.allow(ratio) {
+            (replicas, average)
+        } else {
+            (rounded_up(ratio * f64::from(groups.ready)), average)
         });
     }
     let mut assume = |pod: &str, value: i64| {

@@ -122,9 +122,10 @@ impl History {
         let stable = highest.unwrap_or(recommended).max(recommended);
         self.recommended.push((recommended, now));
         let fastest = current.saturating_mul(2).max(SCALE_UP_LIMIT_MINIMUM);
-        let (most, why) = match bounds.max > fastest {
-            true => (fastest, TOO_FAST_UP),
-            false => (bounds.max, TOO_MANY),
+        let (most, why) = if bounds.max > fastest {
+            (fastest, TOO_FAST_UP)
+        } else {
+            (bounds.max, TOO_MANY)
         };
         let limited = match stable {
             stable if stable < bounds.min => (bounds.min, TOO_FEW),
@@ -161,9 +162,10 @@ impl History {
         self.recommended.retain(|(_, at)| *at >= oldest);
         self.recommended.push((recommended, now));
         let stable = current.max(lowest).min(highest);
-        let held_back = match recommended >= current {
-            true => UP_STABILIZED,
-            false => DOWN_STABILIZED,
+        let held_back = if recommended >= current {
+            UP_STABILIZED
+        } else {
+            DOWN_STABILIZED
         };
         let limited = self.at_most_so_fast(behavior, current, stable, bounds, now);
         NormalizedReplicas::new(recommended, (stable, held_back), limited)
@@ -180,9 +182,10 @@ impl History {
         if wanted > current {
             let fastest = self.limit(behavior.scale_up.as_ref(), current, 1, now);
             let fastest = fastest.max(current);
-            let (most, why) = match bounds.max > fastest {
-                true => (fastest, TOO_FAST_UP),
-                false => (bounds.max, TOO_MANY),
+            let (most, why) = if bounds.max > fastest {
+                (fastest, TOO_FAST_UP)
+            } else {
+                (bounds.max, TOO_MANY)
             };
             if wanted > most {
                 return (most, why);
@@ -190,9 +193,10 @@ impl History {
         } else if wanted < current {
             let fastest = self.limit(behavior.scale_down.as_ref(), current, -1, now);
             let fastest = fastest.min(current);
-            let (least, why) = match bounds.min < fastest {
-                true => (fastest, TOO_FAST_DOWN),
-                false => (bounds.min, TOO_FEW),
+            let (least, why) = if bounds.min < fastest {
+                (fastest, TOO_FAST_DOWN)
+            } else {
+                (bounds.min, TOO_FEW)
             };
             if wanted < least {
                 return (least, why);
@@ -238,9 +242,10 @@ impl History {
             }) as i32
         });
         // The largest change is the default.
-        let limit = match (select == Some("Min")) == (direction > 0) {
-            true => limits.min(),
-            false => limits.max(),
+        let limit = if (select == Some("Min")) == (direction > 0) {
+            limits.min()
+        } else {
+            limits.max()
         };
         limit.unwrap_or(current)
     }
@@ -256,9 +261,10 @@ impl History {
         let Some(behavior) = behavior else {
             return;
         };
-        let (events, rules) = match to > from {
-            true => (&mut self.added, &behavior.scale_up),
-            false => (&mut self.removed, &behavior.scale_down),
+        let (events, rules) = if to > from {
+            (&mut self.added, &behavior.scale_up)
+        } else {
+            (&mut self.removed, &behavior.scale_down)
         };
         let policies = rules.iter().filter_map(|r| r.policies.as_ref()).flatten();
         let longest = policies.map(|p| p.period_seconds).max().unwrap_or(0);

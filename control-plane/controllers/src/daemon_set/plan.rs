@@ -93,9 +93,10 @@ pub(super) fn plan(
                 plan.failed
                     .extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
                 running.sort_by(|a, b| preference(a, b));
-                let surplus = match surge {
-                    true => surplus_while_surging(running, hash, available),
-                    false => running.into_iter().skip(1).collect(),
+                let surplus = if surge {
+                    surplus_while_surging(running, hash, available)
+                } else {
+                    running.into_iter().skip(1).collect()
                 };
                 plan.delete.extend(surplus.into_iter().cloned());
             }

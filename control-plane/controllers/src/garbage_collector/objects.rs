@@ -46,9 +46,10 @@ impl Objects {
             return Ok(Owner::Exists(Box::new(found)));
         }
         let Some(resource) = self.discover(owner).await? else {
-            return match self.is_crd_deleted(owner).await? {
-                true => Ok(Owner::Absent),
-                false => Err(no_matches(owner)),
+            return if self.is_crd_deleted(owner).await? {
+                Ok(Owner::Absent)
+            } else {
+                Err(no_matches(owner))
             };
         };
         if resource.namespaced && owner.namespace.is_empty() {

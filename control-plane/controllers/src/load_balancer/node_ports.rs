@@ -53,11 +53,13 @@ impl NodePorts {
                 pod.name()
             ));
         }
-        let is_wanted = |text: &String| match request.requested.is_empty() {
-            true => text
-                .parse()
-                .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip))),
-            false => request.requested.contains(text),
+        let is_wanted = |text: &String| {
+            if request.requested.is_empty() {
+                text.parse()
+                    .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip)))
+            } else {
+                request.requested.contains(text)
+            }
         };
         let mut external = self
             .services

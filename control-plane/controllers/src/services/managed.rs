@@ -80,9 +80,10 @@ impl ManagedSlices {
             self.expectations.expect_creations(service, 1);
             if let Err(status) = client.create(namespace, slice).await {
                 self.expectations.creation_observed(service);
-                return match is_namespace_terminating(&status) {
-                    true => Ok(()),
-                    false => Err(status.into()),
+                return if is_namespace_terminating(&status) {
+                    Ok(())
+                } else {
+                    Err(status.into())
                 };
             }
         }

@@ -111,13 +111,14 @@ impl PodSummary {
 fn addresses(status: &PodStatus) -> Box<[IpAddr]> {
     let all = status.pod_ips.iter().flatten();
     let all: Box<[IpAddr]> = all.filter_map(|ip| ip.ip.parse().ok()).collect();
-    match all.is_empty() {
-        true => status
+    if all.is_empty() {
+        status
             .pod_ip
             .iter()
             .filter_map(|ip| ip.parse().ok())
-            .collect(),
-        false => all,
+            .collect()
+    } else {
+        all
     }
 }
 

@@ -133,10 +133,11 @@ impl Binder {
         if let Some(name) = storage::volume_name(claim) {
             let volume = ObjectKey::new("", name);
             return Ok(View {
-                named: match storage::is_bound(claim) {
+                named: if storage::is_bound(claim) {
                     // Nobody is told that data is lost because an informer is late.
-                    true => self.volumes.find(&volume).await?,
-                    false => self.volumes.get(&volume),
+                    self.volumes.find(&volume).await?
+                } else {
+                    self.volumes.get(&volume)
                 },
                 ..View::default()
             });
@@ -308,9 +309,10 @@ impl Binder {
     }
 
     fn record<K: api_client::Kind>(&self, object: &Arc<K>, event: &VolumeEvent) {
-        let kind = match event.is_warning {
-            true => EventType::Warning,
-            false => EventType::Normal,
+        let kind = if event.is_warning {
+            EventType::Warning
+        } else {
+            EventType::Normal
         };
         self.recorder
             .record(object, kind, event.reason, event.message.clone());

@@ -80,13 +80,14 @@ impl EphemeralVolumes {
     ) -> Outcome {
         let name = format!("{}-{volume}", pod.name());
         if let Some(claim) = self.claims.get(&ObjectKey::new(pod.namespace(), &name)) {
-            return match is_made_for(&claim, pod) {
-                true => Ok(()),
-                false => Err(Error::Invalid(format!(
+            return if is_made_for(&claim, pod) {
+                Ok(())
+            } else {
+                Err(Error::Invalid(format!(
                     "PVC {0}/{name} was not created for pod {0}/{1} (pod is not owner)",
                     pod.namespace(),
                     pod.name()
-                ))),
+                )))
             };
         }
         let metadata = template.metadata.clone().unwrap_or_default();

@@ -151,9 +151,10 @@ pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
             .parse()
             .is_ok_and(|time: Timestamp| time.as_second() >= deleted.as_second());
     decision.marks.status = decision.body.get("status").cloned();
-    decision.noted(match was_interrupted {
-        true => "the deletion made it fail, and it does not run again",
-        false => "it had finished, and does not run again",
+    decision.noted(if was_interrupted {
+        "the deletion made it fail, and it does not run again"
+    } else {
+        "it had finished, and does not run again"
     })
 }
 
@@ -232,11 +233,12 @@ pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decisi
         lost.iter()
             .map(|address| address.to_string().replace('"', "")),
     );
-    match lost.is_empty() {
-        true => decision,
-        false => decision.noted(format!(
+    if lost.is_empty() {
+        decision
+    } else {
+        decision.noted(format!(
             "another Service has {} now, so it gets a new one",
             lost.join(" and ")
-        )),
+        ))
     }
 }

@@ -47,9 +47,10 @@ impl Undo<'_> {
         if let Some(restored) = restored.filter(|_| entry.owners.is_empty()) {
             // An undo of the deletion alone has left the updates before it.
             let reverted = self.revert_updates(target, restored).await?;
-            return Ok(match reverted.effect.writes() {
-                true => reverted,
-                false => Decision::unchanged(),
+            return Ok(if reverted.effect.writes() {
+                reverted
+            } else {
+                Decision::unchanged()
             });
         }
         if !is_back && let Some(later) = target.later {

@@ -119,9 +119,10 @@ fn compare_values(
     new: Option<&Value>,
 ) -> Result<Diff, String> {
     // Most of two objects is equal; nothing below an equal location has changed.
-    match is_same(old, new) {
-        true => Ok(Diff::default()),
-        false => changed_field(node, old, new),
+    if is_same(old, new) {
+        Ok(Diff::default())
+    } else {
+        changed_field(node, old, new)
     }
 }
 

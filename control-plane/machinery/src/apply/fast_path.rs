@@ -89,9 +89,10 @@ impl<'a, P: TypeRef> Change<'a, P> {
             }
         }
         let mut names = new.keys();
-        match came > 0 && names.any(|name| member(old, name).is_none() && !self.counts_not(name)) {
-            true => OwnershipChange::Mixed,
-            false => touch,
+        if came > 0 && names.any(|name| member(old, name).is_none() && !self.counts_not(name)) {
+            OwnershipChange::Mixed
+        } else {
+            touch
         }
     }
 

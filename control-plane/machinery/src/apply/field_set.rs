@@ -159,12 +159,15 @@ impl FieldSet {
 
     /// The members that are not in `other`, nor below a member of it.
     pub(super) fn recursive_difference(self, other: &FieldSet) -> FieldSet {
-        self.reduced(other, |ours, theirs| match theirs.member {
-            true => Entry::default(),
-            false => Entry {
-                member: ours.member,
-                below: ours.below.recursive_difference(&theirs.below),
-            },
+        self.reduced(other, |ours, theirs| {
+            if theirs.member {
+                Entry::default()
+            } else {
+                Entry {
+                    member: ours.member,
+                    below: ours.below.recursive_difference(&theirs.below),
+                }
+            }
         })
     }
 

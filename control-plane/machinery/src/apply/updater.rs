@@ -262,12 +262,13 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
             return Ok(None);
         }
         let pruned = remove(own.root, &whole, &gone);
-        match own.api_version == requested {
-            true => Ok(Some(pruned)),
-            false => Ok(Some(
+        if own.api_version == requested {
+            Ok(Some(pruned))
+        } else {
+            Ok(Some(
                 self.convert(&pruned, own.api_version, requested)?
                     .into_owned(),
-            )),
+            ))
         }
     }
 }
@@ -304,9 +305,10 @@ impl Conflicts {
             let path = format!("... and {} more fields", self.more);
             self.from_request.push(Conflict { manager, path });
         }
-        match self.from_request.is_empty() {
-            true => Ok(()),
-            false => Err(ApplyError::Conflicts(self.from_request)),
+        if self.from_request.is_empty() {
+            Ok(())
+        } else {
+            Err(ApplyError::Conflicts(self.from_request))
         }
     }
 }

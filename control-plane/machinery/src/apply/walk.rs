@@ -87,15 +87,16 @@ fn check(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, errors:
         (Shape::List { atomic }, Value::Array(items)) => {
             let mut seen = BTreeSet::new();
             for (index, item) in items.iter().enumerate() {
-                let element = match atomic {
-                    true => PathElement::Index(index as i64),
-                    false => match node.element(item) {
+                let element = if atomic {
+                    PathElement::Index(index as i64)
+                } else {
+                    match node.element(item) {
                         Ok(element) => element,
                         Err(error) => {
                             errors.push(report(path, format!("element {index}: {error}")));
                             return;
                         }
-                    },
+                    }
                 };
                 if !seen.insert(element.clone()) && errors.len() < MAX_ERRORS {
                     let name = super::path::show(&[&element]);

@@ -66,12 +66,13 @@ pub(super) static PERSISTENT_VOLUME_CLAIM: ColumnSet = ColumnSet::new(
     ],
     |claim, now| {
         let bound = !claim.text(&["spec", "volumeName"]).is_empty();
-        let (capacity, modes) = match bound {
-            true => (
+        let (capacity, modes) = if bound {
+            (
                 cells::shown_or(claim, &["status", "capacity", "storage"], "0").into(),
                 access_modes(claim.list(&["status", "accessModes"])),
-            ),
-            false => ("".into(), "".into()),
+            )
+        } else {
+            ("".into(), "".into())
         };
         vec![
             cells::name(claim),

@@ -54,9 +54,10 @@ fn list(table: &KindTable, api_version: &'static str, groups: &[&str]) -> ApiGro
 
 fn resource(kind: &Kind) -> ResourceDiscovery {
     // Only custom resources name the group and version that they stand in.
-    let (group, version) = match kind.is_custom() {
-        true => (kind.group.as_ref(), kind.versions[0].as_ref()),
-        false => ("", ""),
+    let (group, version) = if kind.is_custom() {
+        (kind.group.as_ref(), kind.versions[0].as_ref())
+    } else {
+        ("", "")
     };
     let response_kind = |group: &str, version: &str, kind: &str| ResponseKind {
         group: group.to_owned(),

@@ -318,10 +318,7 @@ fn patch_types(subject: Subject<'_>) -> &'static [&'static str] {
         "application/merge-patch+json",
         "application/strategic-merge-patch+json",
     ];
-    match subject.is_custom() {
-        true => &all[..3],
-        false => all,
-    }
+    if subject.is_custom() { &all[..3] } else { all }
 }
 
 /// Adds a body of a definition of the meta group.

@@ -130,9 +130,10 @@ pub(super) fn path_item(item: Value) -> Value {
 
 fn parameter(v3: &Value) -> Value {
     let name = v3["name"].as_str().unwrap_or_default();
-    match v3["in"] == "path" {
-        true => parameters::parameter(&format!("{{{name}}}"), true),
-        false => parameters::parameter(name, true),
+    if v3["in"] == "path" {
+        parameters::parameter(&format!("{{{name}}}"), true)
+    } else {
+        parameters::parameter(name, true)
     }
 }
 

@@ -129,9 +129,10 @@ impl<'s> Walk<'s> {
 
     fn count(&self) -> Result<(), ProtobufError> {
         self.values.set(self.values.get() + 1);
-        match self.values.get() > MAX_VALUES {
-            true => Err(ProtobufError::Values),
-            false => Ok(()),
+        if self.values.get() > MAX_VALUES {
+            Err(ProtobufError::Values)
+        } else {
+            Ok(())
         }
     }
 

@@ -56,9 +56,10 @@ impl EmptyField {
         if let Some((map, name)) = self.holder(object)
             && map.get(name).is_none_or(Value::is_null)
         {
-            let empty = match self.is_list {
-                true => Value::Array(Vec::new()),
-                false => Value::Object(Map::new()),
+            let empty = if self.is_list {
+                Value::Array(Vec::new())
+            } else {
+                Value::Object(Map::new())
             };
             map.insert(name.to_owned(), empty);
         }

@@ -38,9 +38,10 @@ impl Schema {
 }
 
 fn unset(schema: &Schema, field: &Field) -> Value {
-    match field.pointer() {
-        true => Value::Null,
-        false => zero(schema, field.ty),
+    if field.pointer() {
+        Value::Null
+    } else {
+        zero(schema, field.ty)
     }
 }
 

@@ -92,9 +92,10 @@ impl From<&Value> for ShownValue {
 
 impl From<&str> for ShownValue {
     fn from(text: &str) -> Self {
-        match text.len() <= MAX_SHOWN_BYTES {
-            true => ShownValue(go_quote(text)),
-            false => ShownValue(go_quote(&shown(text, MAX_SHOWN_BYTES))),
+        if text.len() <= MAX_SHOWN_BYTES {
+            ShownValue(go_quote(text))
+        } else {
+            ShownValue(go_quote(&shown(text, MAX_SHOWN_BYTES)))
         }
     }
 }

@@ -158,9 +158,10 @@ pub fn allocate(
     }
     let Some(picks) = search::run(&all, steps)? else {
         return Ok(
-            match pools.iter().any(|pool| pool.state() == PoolState::Invalid) {
-                true => Outcome::InvalidPools,
-                false => Outcome::NoDevices,
+            if pools.iter().any(|pool| pool.state() == PoolState::Invalid) {
+                Outcome::InvalidPools
+            } else {
+                Outcome::NoDevices
             },
         );
     };

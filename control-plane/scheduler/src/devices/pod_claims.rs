@@ -170,9 +170,10 @@ impl<'a> PodClaims<'a> {
             ));
         }
         if allocation(claim).is_some() {
-            return match can_be_reserved(claim) || is_reserved_for(claim, &self.pod.pod) {
-                true => Ok(Some(claim)),
-                false => reject("resourceclaim in use".into()),
+            return if can_be_reserved(claim) || is_reserved_for(claim, &self.pod.pod) {
+                Ok(Some(claim))
+            } else {
+                reject("resourceclaim in use".into())
             };
         }
         if self.devices.claims.is_in_flight(&key) {

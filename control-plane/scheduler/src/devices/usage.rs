@@ -49,9 +49,10 @@ impl Usage {
                     .consumed
                     .entry(name.clone())
                     .or_insert(Quantity::ZERO);
-                *sum = match sign > 0 {
-                    true => *sum + amount(quantity),
-                    false => *sum - amount(quantity),
+                *sum = if sign > 0 {
+                    *sum + amount(quantity)
+                } else {
+                    *sum - amount(quantity)
                 };
             }
             if device.exclusive == 0 && device.shares == 0 {

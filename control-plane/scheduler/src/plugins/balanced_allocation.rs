@@ -37,9 +37,12 @@ pub fn score<'a>(Cycle { pod, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Opti
         // Devices count where the pod wants them.
         let matters =
             |name: &ResourceName| wanted(name) > 0 || !matches!(name, ResourceName::Other(_));
-        let used = |name: &ResourceName| match matters(name) {
-            true => node.requested.get(name),
-            false => 0,
+        let used = |name: &ResourceName| {
+            if matters(name) {
+                node.requested.get(name)
+            } else {
+                0
+            }
         };
         let without = balance(names, used, &node.allocatable);
         let with = balance(

@@ -155,9 +155,10 @@ impl<'a> PreFilterState<'a> {
 
 pub fn events(pod: &PodInfo) -> ClusterEvents {
     // Who only wants to be far from others is not helped by new ones.
-    let company = match pod.near.is_empty() {
-        true => ClusterEvents::NONE,
-        false => ClusterEvents::POD_ASSIGNED,
+    let company = if pod.near.is_empty() {
+        ClusterEvents::NONE
+    } else {
+        ClusterEvents::POD_ASSIGNED
     };
     POD_AFFINITY_EVENTS.or(ClusterEvents::NAMESPACE).or(company)
 }

@@ -54,11 +54,12 @@ pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>,
                 "node(s) didn't match scheduler-enforced node affinity",
             ));
         }
-        match suits(pod, node) {
-            true => Ok(()),
-            false => Err(Rejection::unresolvable(
+        if suits(pod, node) {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable(
                 "node(s) didn't match Pod's node affinity/selector",
-            )),
+            ))
         }
     };
     let terms = required(pod).map_or(&[][..], |r| &r.node_selector_terms);
@@ -67,9 +68,10 @@ pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>,
         None => Ok(PreFilterResult::each(check)),
         Some(names) => {
             let names: BTreeSet<String> = names.into_iter().flatten().collect();
-            match names.is_empty() {
-                true => Err(Rejection::unresolvable("pod affinity terms conflict")),
-                false => Ok(PreFilterResult::only(names, check)),
+            if names.is_empty() {
+                Err(Rejection::unresolvable("pod affinity terms conflict"))
+            } else {
+                Ok(PreFilterResult::only(names, check))
             }
         }
     }

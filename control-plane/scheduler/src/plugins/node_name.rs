@@ -14,11 +14,12 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
     };
     let only = BTreeSet::from([wanted.to_owned()]);
     Ok(PreFilterResult::only(only, move |node| {
-        match node.name == wanted {
-            true => Ok(()),
-            false => Err(Rejection::unresolvable(
+        if node.name == wanted {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable(
                 "node(s) didn't match the requested node name",
-            )),
+            ))
         }
     }))
 }

@@ -27,11 +27,12 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
                     used.ip.is_empty() || ips.contains("") || ips.contains(used.ip.as_str())
                 })
         };
-        match node.host_ports.iter().any(conflicts) {
-            true => Err(Rejection::unschedulable(
+        if node.host_ports.iter().any(conflicts) {
+            Err(Rejection::unschedulable(
                 "node(s) didn't have free ports for the requested pod ports",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }))
 }

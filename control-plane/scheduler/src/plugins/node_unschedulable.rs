@@ -16,8 +16,11 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
     if tolerates_any(pod.tolerations(), &taint) {
         return Ok(PreFilterResult::skip());
     }
-    Ok(PreFilterResult::each(|node| match node.unschedulable {
-        true => Err(Rejection::unresolvable("node(s) were unschedulable")),
-        false => Ok(()),
+    Ok(PreFilterResult::each(|node| {
+        if node.unschedulable {
+            Err(Rejection::unresolvable("node(s) were unschedulable"))
+        } else {
+            Ok(())
+        }
     }))
 }

@@ -16,9 +16,10 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         return Ok(PreFilterResult::skip());
     }
     Ok(PreFilterResult::each(move |node| {
-        match has_capacity(&new, node, storage) {
-            true => Ok(()),
-            false => Err(Rejection::unschedulable("node(s) exceed max volume count")),
+        if has_capacity(&new, node, storage) {
+            Ok(())
+        } else {
+            Err(Rejection::unschedulable("node(s) exceed max volume count"))
         }
     }))
 }

@@ -62,9 +62,10 @@ impl<'a> ConstraintState<'a> {
             with_terminating: false,
         };
         // As upstream has it, a selector for all pods counts none.
-        let counts = match constraint.selector.selects_everything() {
-            true => Arc::default(),
-            false => cluster.counts(&group),
+        let counts = if constraint.selector.selects_everything() {
+            Arc::default()
+        } else {
+            cluster.counts(&group)
         };
         Self {
             topology: cluster.topology(&constraint.topology_key),
@@ -164,9 +165,12 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
                 ((fewest, _), 0) => fewest,
                 _ => {
                     let changed = domains.iter().enumerate();
-                    let changed = changed.filter_map(|(domain, pods)| match domain == here {
-                        true => pods.map(|pods| pods + change),
-                        false => *pods,
+                    let changed = changed.filter_map(|(domain, pods)| {
+                        if domain == here {
+                            pods.map(|pods| pods + change)
+                        } else {
+                            *pods
+                        }
                     });
                     changed.min().unwrap_or(0)
                 }
@@ -233,9 +237,10 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
             .zip(&terms)
             .filter_map(|(known, (pods, weight))| {
                 let domain = known.topology.domain(node.id)?;
-                let pods = match pods.is_empty() {
-                    true => known.counts.on(node.id),
-                    false => pods[domain],
+                let pods = if pods.is_empty() {
+                    known.counts.on(node.id)
+                } else {
+                    pods[domain]
                 };
                 Some(pods as f64 * weight + (known.constraint.max_skew - 1) as f64)
             });

@@ -16,9 +16,12 @@ pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
 }
 
 pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
-    Ok(PreFilterResult::each(|node| match suits(pod, node) {
-        true => Ok(()),
-        false => Err(Rejection::unresolvable("node(s) had untolerated taint(s)")),
+    Ok(PreFilterResult::each(|node| {
+        if suits(pod, node) {
+            Ok(())
+        } else {
+            Err(Rejection::unresolvable("node(s) had untolerated taint(s)"))
+        }
     }))
 }
 

@@ -39,12 +39,13 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         if !disks.is_empty() && others.any(|other| disks.iter().any(|disk| conflict(disk, other))) {
             return Err(Rejection::unschedulable(DISK_IN_USE));
         }
-        match in_use
+        if in_use
             .iter()
             .any(|(claim, users)| users + change(claim, node) > 0)
         {
-            true => Err(Rejection::unschedulable(CLAIM_IN_USE)),
-            false => Ok(()),
+            Err(Rejection::unschedulable(CLAIM_IN_USE))
+        } else {
+            Ok(())
         }
     }))
 }

@@ -58,11 +58,12 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         let has_topology = TOPOLOGY_LABELS
             .iter()
             .any(|(label, _)| node.labels().contains_key(*label));
-        match has_topology && !topologies.iter().all(|topology| topology.holds(node)) {
-            true => Err(Rejection::unresolvable(
+        if has_topology && !topologies.iter().all(|topology| topology.holds(node)) {
+            Err(Rejection::unresolvable(
                 "node(s) had no available volume zone",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }))
 }
@@ -103,9 +104,10 @@ fn volume_of<'a>(
     let name = class.ok_or("PersistentVolumeClaim had no pv name and storageClass name")?;
     let class = storage.class(name);
     let missing = || format!("storageclass.storage.k8s.io {name:?} not found");
-    match waits_for_consumer(class.ok_or_else(missing)?) {
-        true => Ok(None),
-        false => Err("PersistentVolume had no name".into()),
+    if waits_for_consumer(class.ok_or_else(missing)?) {
+        Ok(None)
+    } else {
+        Err("PersistentVolume had no name".into())
     }
 }
 

@@ -83,9 +83,10 @@ impl Storage {
             }
         };
         self.claims.insert(key.clone(), new.clone());
-        match old.as_deref().is_some_and(|old| use_of(old) == use_of(new)) {
-            true => Requeue::Nobody,
-            false => Requeue::UsersOf(key),
+        if old.as_deref().is_some_and(|old| use_of(old) == use_of(new)) {
+            Requeue::Nobody
+        } else {
+            Requeue::UsersOf(key)
         }
     }
 

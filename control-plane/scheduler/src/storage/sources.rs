@@ -70,11 +70,12 @@ impl Storage {
     ) -> Result<&PersistentVolumeClaim, String> {
         let namespace = &pod.key.namespace;
         let Some(claim) = self.claim(&ObjectKey::new(namespace, name.clone())) else {
-            return Err(match is_ephemeral {
-                true => format!(
+            return Err(if is_ephemeral {
+                format!(
                     "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
-                ),
-                false => not_found(&name),
+                )
+            } else {
+                not_found(&name)
             });
         };
         if claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Lost") {

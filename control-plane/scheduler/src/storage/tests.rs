@@ -116,9 +116,10 @@ impl Scheduler {
             "VolumeAttachment" => storage.attachment_changed(&applied(value)),
             other => panic!("{other}"),
         };
-        let expect = match kind == "VolumeAttachment" {
-            true => ClusterEvents::NONE,
-            false => ClusterEvents::STORAGE,
+        let expect = if kind == "VolumeAttachment" {
+            ClusterEvents::NONE
+        } else {
+            ClusterEvents::STORAGE
         };
         assert_eq!(events, expect, "a new {kind}");
     }

@@ -29,9 +29,10 @@ impl Waiters {
         let waits = matches!(change, Change::Applied { .. }) && waits(pod);
         for claim in claims_of(pod) {
             let pods = self.0.entry(claim.clone()).or_default();
-            match waits {
-                true => pods.insert(ObjectKey::of(pod)),
-                false => pods.remove(&ObjectKey::of(pod)),
+            if waits {
+                pods.insert(ObjectKey::of(pod))
+            } else {
+                pods.remove(&ObjectKey::of(pod))
             };
             if pods.is_empty() {
                 self.0.remove(&claim);

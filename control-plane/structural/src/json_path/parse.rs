@@ -27,9 +27,10 @@ fn parse(text: &str, depth: u32) -> Option<JsonPath> {
                 return None;
             }
             steps.push(Step::Recursive);
-            match after.starts_with(|c: char| c.is_alphanumeric() || c == '_') {
-                true => field(after, &mut steps),
-                false => after,
+            if after.starts_with(|c: char| c.is_alphanumeric() || c == '_') {
+                field(after, &mut steps)
+            } else {
+                after
             }
         } else {
             match first {

@@ -41,9 +41,10 @@ impl Compiler {
         let int_or_string = props.flag("x-kubernetes-int-or-string");
         let type_name = if int_or_string { "" } else { props.type_name() };
         let mut node = Node {
-            types: match int_or_string {
-                true => Types::INT_OR_STRING,
-                false => Types::parse(type_name),
+            types: if int_or_string {
+                Types::INT_OR_STRING
+            } else {
+                Types::parse(type_name)
             },
             flags: Flags::default(),
             format: Format::parse(type_name, props.text("format")),

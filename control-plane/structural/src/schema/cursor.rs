@@ -51,9 +51,10 @@ impl<'s> Cursor<'s> {
 
     fn below(self, node: &'s Arc<Node>) -> Cursor<'s> {
         Cursor {
-            kind: match node.flags.embedded {
-                true => Kind::Resource(node),
-                false => Kind::Node(node),
+            kind: if node.flags.embedded {
+                Kind::Resource(node)
+            } else {
+                Kind::Node(node)
             },
             preserve: self.preserve || node.flags.preserve,
         }

@@ -173,9 +173,10 @@ impl Evaluation<'_> {
         let known: HashMap<String, &Value> =
             known.filter_map(|item| Some((key(item)?, item))).collect();
         for (index, item) in items.iter().enumerate() {
-            let old = match known.is_empty() {
-                true => None,
-                false => key(item).and_then(|key| known.get(&key).copied()),
+            let old = if known.is_empty() {
+                None
+            } else {
+                key(item).and_then(|key| known.get(&key).copied())
             };
             let before = before.below(old.map(|old| Pair { new: item, old }));
             self.value(below, item, old, before, &path.index(index), false)?;

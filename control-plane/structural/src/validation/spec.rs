@@ -173,10 +173,11 @@ impl<'v> Spec<'v> {
             ),
         ] {
             if !right {
-                let shown = match self.versions.is_empty() {
+                let shown = if self.versions.is_empty() {
                     // None at all, or a list without any.
-                    true => self.spec.get("versions").cloned().unwrap_or_default(),
-                    false => internal_form::versions(&self.versions),
+                    self.spec.get("versions").cloned().unwrap_or_default()
+                } else {
+                    internal_form::versions(&self.versions)
                 };
                 errors.push(FieldError::invalid(path, shown, detail));
             }

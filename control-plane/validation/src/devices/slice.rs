@@ -49,12 +49,13 @@ impl RestStrategy for ResourceSlice {
 
     fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
         let driver = object.text(&["spec", "driver"]);
-        match driver.contains(char::is_uppercase) {
-            false => Vec::new(),
-            true => vec![format!(
+        if driver.contains(char::is_uppercase) {
+            vec![format!(
                 "spec.driver: driver names should be lowercase; {} contains uppercase characters",
                 go_quote(driver)
-            )],
+            )]
+        } else {
+            Vec::new()
         }
     }
 }

@@ -271,17 +271,16 @@ fn network_data(network: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 fn canonical_address(text: &str) -> Option<String> {
     let (address, bits) = text.split_once('/')?;
     let bits: u8 = bits.parse().ok()?;
-    let address: IpAddr = match address.contains(':') {
-        true => address.parse().ok()?,
-        false => {
-            let parts = address
-                .split('.')
-                .map(|part| match part.trim_start_matches('0') {
-                    "" if !part.is_empty() => "0",
-                    part => part,
-                });
-            parts.collect::<Vec<_>>().join(".").parse().ok()?
-        }
+    let address: IpAddr = if address.contains(':') {
+        address.parse().ok()?
+    } else {
+        let parts = address
+            .split('.')
+            .map(|part| match part.trim_start_matches('0') {
+                "" if !part.is_empty() => "0",
+                part => part,
+            });
+        parts.collect::<Vec<_>>().join(".").parse().ok()?
     };
     let most = if address.is_ipv4() { 32 } else { 128 };
     let bits = Some(bits).filter(|bits| *bits <= most)?;

@@ -37,10 +37,7 @@ impl<'s> PodContext<'s> {
 
     /// The pod's name; templates have none.
     pub fn pod_name(&self) -> &'s str {
-        match self.is_pod {
-            true => self.holder.name(),
-            false => "",
-        }
+        if self.is_pod { self.holder.name() } else { "" }
     }
 
     /// How long containers may take to end, which bounds how long a hook may sleep.

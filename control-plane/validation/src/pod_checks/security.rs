@@ -158,9 +158,10 @@ pub(super) fn of_container(
     if context.field(&["allowPrivilegeEscalation"]) == Some(&Value::Bool(false)) {
         let mut reject = |detail: &str| {
             // The context is as long as the list that is walked below: it is not shown for what nobody reads.
-            let shown = match errors.is_full() {
-                true => Value::Null,
-                false => as_internal("*core.SecurityContext", context),
+            let shown = if errors.is_full() {
+                Value::Null
+            } else {
+                as_internal("*core.SecurityContext", context)
             };
             errors.push(FieldError::invalid(path, shown, detail));
         };

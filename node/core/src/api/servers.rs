@@ -35,9 +35,10 @@ impl Server {
     }
 
     pub(super) fn url(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("https://[{}]:{}", self.host, self.port),
-            false => format!("https://{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            format!("https://[{}]:{}", self.host, self.port)
+        } else {
+            format!("https://{}:{}", self.host, self.port)
         }
     }
 }

@@ -86,9 +86,10 @@ impl SourceCache {
         // Variables of services must be complete from a container's first start on.
         let mut progress = self.services.progress();
         let synced = progress.wait_for(|p| p.has_services());
-        match spec::is_static(pod) {
-            true => drop(tokio::time::timeout(STATIC_POD_WAIT, synced).await),
-            false => drop(synced.await),
+        if spec::is_static(pod) {
+            drop(tokio::time::timeout(STATIC_POD_WAIT, synced).await)
+        } else {
+            drop(synced.await)
         }
         sources.services = self.services.state().services().cloned().collect();
         Ok(sources)

@@ -26,9 +26,10 @@ impl Link {
         if !self.flags.contains(InterfaceFlags::IFF_UP) {
             return Err(NetworkError::LinkDown(self.name.clone()));
         }
-        match self.flags.contains(InterfaceFlags::IFF_RUNNING) {
-            true => Ok(()),
-            false => Err(NetworkError::NoCarrier(self.name.clone())),
+        if self.flags.contains(InterfaceFlags::IFF_RUNNING) {
+            Ok(())
+        } else {
+            Err(NetworkError::NoCarrier(self.name.clone()))
         }
     }
 

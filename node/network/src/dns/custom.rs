@@ -333,9 +333,10 @@ impl Custom {
         for word in words.filter(|word| !word.is_empty()) {
             let plain = word.strip_prefix("dns://").unwrap_or(word);
             let plain = plain.strip_suffix(":53").unwrap_or(plain);
-            let named = match plain.contains(':') && plain.parse::<IpNet>().is_err() {
-                true => Err(ConfigError::Listener(word.to_owned())),
-                false => zones(&[plain]),
+            let named = if plain.contains(':') && plain.parse::<IpNet>().is_err() {
+                Err(ConfigError::Listener(word.to_owned()))
+            } else {
+                zones(&[plain])
             };
             let named = named.map_err(|error| context.report(server.line, error));
             for zone in named.unwrap_or_default() {

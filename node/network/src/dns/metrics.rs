@@ -148,9 +148,10 @@ pub fn cluster_dns_metrics() -> String {
                 .copied()
                 .zip(values.lines())
                 .collect();
-            match is_counter {
-                true => page.series(&name, &labels, buckets[0] as f64, None),
-                false => page.histogram(&name, &labels, bounds, buckets.iter().copied(), *sum),
+            if is_counter {
+                page.series(&name, &labels, buckets[0] as f64, None)
+            } else {
+                page.histogram(&name, &labels, bounds, buckets.iter().copied(), *sum)
             }
         }
     }

@@ -157,9 +157,10 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
         };
     }
     let (name, kind) = (query.name().clone(), query.query_type());
-    match is_probe(request, cluster.zone) {
-        true => resolve(request, name, kind, cluster, &Custom::default()),
-        false => resolve(request, name, kind, cluster, cluster.custom),
+    if is_probe(request, cluster.zone) {
+        resolve(request, name, kind, cluster, &Custom::default())
+    } else {
+        resolve(request, name, kind, cluster, cluster.custom)
     }
 }
 
@@ -304,9 +305,10 @@ pub(super) fn encode(
     while fits < most {
         let tried = (fits + most).div_ceil(2);
         cut.answers = message.answers[..tried].to_vec();
-        match cut.to_vec().ok()?.len() <= usize::from(limit) {
-            true => fits = tried,
-            false => most = tried - 1,
+        if cut.to_vec().ok()?.len() <= usize::from(limit) {
+            fits = tried;
+        } else {
+            most = tried - 1;
         }
     }
     cut.answers = message.answers[..fits].to_vec();

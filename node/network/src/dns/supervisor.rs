@@ -62,9 +62,10 @@ pub(crate) struct Sources<'a> {
 
 impl Sources<'_> {
     fn snapshot(&self) -> Option<Snapshot> {
-        match self.services.synced() {
-            true => Some(self.services.state().snapshot()),
-            false => (self.saved)(),
+        if self.services.synced() {
+            Some(self.services.state().snapshot())
+        } else {
+            (self.saved)()
         }
     }
 
@@ -251,9 +252,10 @@ impl Supervisor {
         let is_replaced = || sources.is_replaced(address.ip());
         loop {
             let was_replaced = sources.services.synced() && is_replaced();
-            let probed = match was_replaced {
-                true => Ok(()),
-                false => probe(address, &self.zone).await,
+            let probed = if was_replaced {
+                Ok(())
+            } else {
+                probe(address, &self.zone).await
             };
             match probed.or_else(|error| is_replaced().then_some(()).ok_or(error)) {
                 Ok(()) => {

@@ -96,9 +96,10 @@ pub(super) async fn reconcile(
         sysctls::enable_ipv6_on_bridge()?;
     }
     let is_loose = |link: &Link| link.bridge.is_none() && link.name.starts_with(POD_DEVICE);
-    let recorded = match observed.links.iter().any(is_loose) {
-        true => cni::recorded_devices(cni_results),
-        false => BTreeSet::new(),
+    let recorded = if observed.links.iter().any(is_loose) {
+        cni::recorded_devices(cni_results)
+    } else {
+        BTreeSet::new()
     };
     let mut outcome = Ok(mtu);
     for repair in repairs(plan, mtu, bridge, &observed, &recorded) {

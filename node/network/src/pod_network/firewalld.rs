@@ -43,9 +43,10 @@ async fn firewall_cmd(arguments: &[&str]) -> Result<Output, NetworkError> {
 
 async fn change(argument: &str) -> Result<(), NetworkError> {
     let output = firewall_cmd(&[ZONE, argument]).await?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(NetworkError::Firewalld(complaint(&output))),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(NetworkError::Firewalld(complaint(&output)))
     }
 }
 

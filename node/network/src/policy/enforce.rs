@@ -335,8 +335,9 @@ pub(crate) async fn remove_rules() -> Result<(), NetworkError> {
             text += &delete(table);
         }
     }
-    match text.is_empty() {
-        true => Ok(()),
-        false => nft::apply(NAME, &text).await,
+    if text.is_empty() {
+        Ok(())
+    } else {
+        nft::apply(NAME, &text).await
     }
 }

@@ -71,12 +71,13 @@ pub(super) fn merged(mut ranges: Vec<Range>) -> Vec<Range> {
 
 /// Their union as the right side of a match; none if it is empty.
 pub(super) fn text(ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
-    let each = merged(ranges)
-        .into_iter()
-        .map(|(first, last)| match first == last {
-            true => show(first),
-            false => format!("{}-{}", show(first), show(last)),
-        });
+    let each = merged(ranges).into_iter().map(|(first, last)| {
+        if first == last {
+            show(first)
+        } else {
+            format!("{}-{}", show(first), show(last))
+        }
+    });
     match each.collect::<Vec<_>>().as_slice() {
         [] => None,
         [one] => Some(one.clone()),

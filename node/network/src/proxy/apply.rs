@@ -148,9 +148,10 @@ impl Proxy {
             own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);
             if !node.excluded {
                 own.at_localhost = node.serves_all_addresses;
-                own.addresses = match node.serves_all_addresses {
-                    true => self.addresses.clone(),
-                    false => configs().filter_map(|config| config.node_ip).collect(),
+                own.addresses = if node.serves_all_addresses {
+                    self.addresses.clone()
+                } else {
+                    configs().filter_map(|config| config.node_ip).collect()
                 };
             }
             own.conflicts = external_ips::conflicts(state, &own);

@@ -49,9 +49,10 @@ pub(super) fn endpoints(
     };
     let usable = |accept: &dyn Fn(&Endpoint) -> bool, ready: &dyn Fn(&Endpoint) -> bool| {
         let ready = pick(&|e| accept(e) && e.ready && ready(e));
-        match ready.is_empty() {
-            false => ready,
-            true => pick(&|e| accept(e) && is_ending(e)),
+        if ready.is_empty() {
+            pick(&|e| accept(e) && is_ending(e))
+        } else {
+            ready
         }
     };
     PortEndpoints {

@@ -129,9 +129,10 @@ pub(super) async fn remove_other_families(kept: &[IpFamily]) {
 /// Clears away the rules of a former run in the other mode.
 async fn remove_iptables(family: IpFamily) {
     // Without a listing, as on a kernel without IPv6, there are no rules either.
-    let saved = match is_installed(family) {
-        true => save(family).await.unwrap_or_default(),
-        false => String::new(),
+    let saved = if is_installed(family) {
+        save(family).await.unwrap_or_default()
+    } else {
+        String::new()
     };
     if !saved.contains(MARKER_COMMENT) {
         return;

@@ -114,9 +114,10 @@ fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
         healthy,
         status: families.into_iter().map(status).collect(),
     };
-    let code = match good {
-        true => StatusCode::OK,
-        false => StatusCode::SERVICE_UNAVAILABLE,
+    let code = if good {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
     };
     let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (code, headers, Json(report)).into_response()

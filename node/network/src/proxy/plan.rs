@@ -304,9 +304,10 @@ impl PlannedPort {
 
     /// The addresses that a node holds for this Service alone. They must not lead to the node's own ports.
     pub(super) fn pool_addresses(&self) -> &[IpAddr] {
-        match self.service.pool_address {
-            true => &self.service.load_balancer_ips,
-            false => &[],
+        if self.service.pool_address {
+            &self.service.load_balancer_ips
+        } else {
+            &[]
         }
     }
 }

@@ -127,9 +127,10 @@ struct HandlerState {
 async fn respond(State(state): State<HandlerState>) -> Response {
     let endpoints = state.endpoints.load(Ordering::Relaxed);
     let healthy = state.health.is_healthy();
-    let code = match endpoints > 0 && healthy {
-        true => StatusCode::OK,
-        false => StatusCode::SERVICE_UNAVAILABLE,
+    let code = if endpoints > 0 && healthy {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
     };
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),

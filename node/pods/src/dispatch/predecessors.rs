@@ -22,9 +22,10 @@ pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecess
         let desired = handle.desired.borrow();
         let other = &desired.pod;
         // A pod that is known only from its checkpoint has been deleted if another one has its name.
-        let conflicts = match spec::name(other) == spec::name(pod) {
-            true => desired.gone || !desired.confirmed,
-            false => desired.gone && claims(other).any(|claim| own_claims.contains(&claim)),
+        let conflicts = if spec::name(other) == spec::name(pod) {
+            desired.gone || !desired.confirmed
+        } else {
+            desired.gone && claims(other).any(|claim| own_claims.contains(&claim))
         };
         (conflicts && spec::namespace(other) == spec::namespace(pod)).then(|| Predecessor {
             name: spec::format_pod(other),

@@ -78,9 +78,10 @@ fn check_digest(algorithm: &str, hex: &str) -> Result<(), InvalidName> {
     if hex.len() != digits {
         return Err(InvalidName::DigestLength);
     }
-    match is_lower_hex(hex) {
-        true => Ok(()),
-        false => Err(InvalidName::DigestFormat),
+    if is_lower_hex(hex) {
+        Ok(())
+    } else {
+        Err(InvalidName::DigestFormat)
     }
 }
 

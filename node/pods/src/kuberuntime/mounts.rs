@@ -225,9 +225,10 @@ impl Mounts<'_> {
             let (pod, container) = (spec::format_pod(self.pod), self.container.name.clone());
             tracing::warn!(%error, pod, container, volume, "failed to prepare a subPath");
             let volume = volume.into();
-            match path.join(subpath).exists() {
-                true => VolumeMountError::SubPath { volume, container },
-                false => VolumeMountError::SubPathDirectory { volume, container },
+            if path.join(subpath).exists() {
+                VolumeMountError::SubPath { volume, container }
+            } else {
+                VolumeMountError::SubPathDirectory { volume, container }
             }
         })
     }

@@ -206,9 +206,10 @@ fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result
             Some(_) => {}
         }
     }
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(ResizeError::Memory(errors)),
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ResizeError::Memory(errors))
     }
 }
 

@@ -54,9 +54,10 @@ impl Worker {
         }
         let config = deps.launcher.prepare_sandbox(pod, attempt, &isolation);
         let created = deps.runtime.run_sandbox(config, isolation.handler);
-        let created = match Fault::CancelledSandbox.is_planted() {
-            true => self.wait(pod, created).await?,
-            false => created.await,
+        let created = if Fault::CancelledSandbox.is_planted() {
+            self.wait(pod, created).await?
+        } else {
+            created.await
         };
         if let Err(status) = created {
             return Ok(self.no_sandbox(pod, &describe(&status)));

@@ -357,9 +357,10 @@ fn states(
                 (waiting_state(&w.reason, &w.message), terminated(c, facts))
             }
             None if is_replaced(c) && !ended => {
-                let reason = match observed.is_before_restart(c) {
-                    true => restart_all::REASON,
-                    false => "ContainerCreating",
+                let reason = if observed.is_before_restart(c) {
+                    restart_all::REASON
+                } else {
+                    "ContainerCreating"
                 };
                 (waiting_state(reason, ""), terminated(c, facts))
             }

@@ -42,9 +42,10 @@ pub(super) async fn check(
 ) -> Outcome {
     if let Some(action) = &probe.exec {
         let words = action.command.iter().flatten();
-        let command = match Fault::UnexpandedProbe.is_planted() {
-            true => words.cloned().collect(),
-            false => words.map(|word| expand_static(word, container)).collect(),
+        let command = if Fault::UnexpandedProbe.is_planted() {
+            words.cloned().collect()
+        } else {
+            words.map(|word| expand_static(word, container)).collect()
         };
         return exec(runtime, id, command, limit).await;
     }

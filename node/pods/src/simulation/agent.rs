@@ -33,9 +33,10 @@ pub(super) struct Agent {
 
 fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
     let fake = Arc::new(world.clone());
-    let runtime: Arc<dyn Runtime> = match world.uses_grpc {
-        true => Arc::new(cri_server::connect(world.clone(), stop.clone())),
-        false => fake.clone(),
+    let runtime: Arc<dyn Runtime> = if world.uses_grpc {
+        Arc::new(cri_server::connect(world.clone(), stop.clone()))
+    } else {
+        fake.clone()
     };
     let capacity = Amount {
         cpu: 1000,

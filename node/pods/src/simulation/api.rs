@@ -65,9 +65,12 @@ fn merge(status: &mut PodStatus, mut patch: Value) {
 
 impl World {
     async fn request<T>(&self, effect: impl FnOnce(&mut State) -> T) -> kube::Result<T> {
-        let response = self.change(|state| match state.faults.no_masters {
-            true => Err(Status::unavailable("no master")),
-            false => Ok(effect(state)),
+        let response = self.change(|state| {
+            if state.faults.no_masters {
+                Err(Status::unavailable("no master"))
+            } else {
+                Ok(effect(state))
+            }
         });
         response
             .await

@@ -249,9 +249,10 @@ impl State {
         let mut name = uid.clone();
         let mut volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": uid}}]);
         if let Some(old) = replaces.map(|old| self.pods[old].pod.clone()) {
-            match self.chance(50) {
-                true => name = spec::name(&old).into(),
-                false => volumes = json!(spec::volumes(&old)),
+            if self.chance(50) {
+                name = spec::name(&old).into();
+            } else {
+                volumes = json!(spec::volumes(&old));
             }
         }
         let pod = json!({

@@ -75,9 +75,10 @@ pub(super) async fn run(client: kube::Client, health: health::Health, pods: Arc<
                 tracing::info!(%error, pod = spec::full_name(pod), "failed to {verb} a mirror pod");
             }
         }
-        match problems.is_empty() {
-            true => check.pass(),
-            false => check.fail(problems.join("; ")),
+        if problems.is_empty() {
+            check.pass()
+        } else {
+            check.fail(problems.join("; "))
         }
         tokio::select! {
             _ = workers.changed() => {}

@@ -16,9 +16,10 @@ impl Cgroups {
         suspects: &BTreeSet<String>,
     ) -> BTreeSet<String> {
         let (mut empty, mut in_use) = (BTreeSet::new(), BTreeSet::new());
-        let hierarchies = match self.tree.unified {
-            true => vec![self.tree.root.clone()],
-            false => subdirectories(&self.tree.root).collect(),
+        let hierarchies = if self.tree.unified {
+            vec![self.tree.root.clone()]
+        } else {
+            subdirectories(&self.tree.root).collect()
         };
         let parents =
             name::CLASSES.map(|class| Driver::ALL.map(|driver| Cgroup::Class(class).path(driver)));

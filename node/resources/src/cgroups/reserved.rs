@@ -139,9 +139,10 @@ impl Reservations {
 /// For the kernel, the system's services, containerd and the agent; on a master also for the store and the API server. The part that
 /// grows with the machine is for what grows with its pods: shims, and objects in the store.
 fn default_memory(capacity: u64, is_master: bool) -> u64 {
-    let (base, percent, most) = match is_master {
-        true => (320 * MI, 8, 2048 * MI),
-        false => (192 * MI, 4, 1024 * MI),
+    let (base, percent, most) = if is_master {
+        (320 * MI, 8, 2048 * MI)
+    } else {
+        (192 * MI, 4, 1024 * MI)
     };
     let bytes = (base + capacity / 100 * percent).min(most);
     bytes.min(capacity / 2) / MI * MI

@@ -85,14 +85,15 @@ pub(super) async fn stop(slice: &str) -> Result<(), CgroupError> {
 
 fn properties(unified: bool, limits: &[Limit]) -> Properties {
     // Without accounting, systemd leaves a slice out of a controller, and it has no statistics.
-    let accounting: &[&'static str] = match unified {
-        true => &["MemoryAccounting", "TasksAccounting", "IOAccounting"],
-        false => &[
+    let accounting: &[&'static str] = if unified {
+        &["MemoryAccounting", "TasksAccounting", "IOAccounting"]
+    } else {
+        &[
             "MemoryAccounting",
             "TasksAccounting",
             "BlockIOAccounting",
             "CPUAccounting",
-        ],
+        ]
     };
     let accounting = accounting.iter().map(|name| (*name, Variant::Bool(true)));
     let limits = limits.iter().map(|limit| limit.property(unified));

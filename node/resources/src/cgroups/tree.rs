@@ -28,9 +28,12 @@ impl Tree {
     pub(super) fn at(root: PathBuf) -> Tree {
         let listed = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
         let unified = !listed.trim().is_empty();
-        let is_there = |name: &&str| match unified {
-            true => listed.split_whitespace().any(|has| has == *name),
-            false => root.join(name).is_dir(),
+        let is_there = |name: &&str| {
+            if unified {
+                listed.split_whitespace().any(|has| has == *name)
+            } else {
+                root.join(name).is_dir()
+            }
         };
         Tree {
             controllers: CONTROLLERS.into_iter().filter(is_there).collect(),
@@ -68,9 +71,10 @@ impl Tree {
 
     /// In bytes, with the page cache.
     pub(super) fn memory_usage(&self, path: &str) -> Option<u64> {
-        let file = match self.unified {
-            true => "memory.current",
-            false => "memory.usage_in_bytes",
+        let file = if self.unified {
+            "memory.current"
+        } else {
+            "memory.usage_in_bytes"
         };
         let text = std::fs::read_to_string(self.directory("memory", path).join(file)).ok()?;
         text.trim().parse().ok()
@@ -78,9 +82,10 @@ impl Tree {
 
     /// In bytes: what the kernel can only get back by killing.
     pub(super) fn unreclaimable_memory(&self, path: &str) -> u64 {
-        let cache: &[&str] = match self.unified {
-            true => &["active_file", "inactive_file", "slab_reclaimable"],
-            false => &["total_active_file", "total_inactive_file"],
+        let cache: &[&str] = if self.unified {
+            &["active_file", "inactive_file", "slab_reclaimable"]
+        } else {
+            &["total_active_file", "total_inactive_file"]
         };
         let stat = std::fs::read_to_string(self.directory("memory", path).join("memory.stat"));
         let stat = stat.unwrap_or_default();

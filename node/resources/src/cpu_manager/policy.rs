@@ -123,9 +123,10 @@ impl StaticPolicy {
             let is_init = spec::init_containers(pod)
                 .iter()
                 .any(|c| c.name == container.name);
-            reusable = match is_init && !spec::is_sidecar(container) {
-                true => &reusable | &cpus,
-                false => &reusable - &cpus,
+            reusable = if is_init && !spec::is_sidecar(container) {
+                &reusable | &cpus
+            } else {
+                &reusable - &cpus
             };
             assignment.insert(container.name.clone(), cpus);
         }

@@ -112,9 +112,10 @@ impl Loop {
         let cgroups = &self.manager.evictor.deps.cgroups;
         let groups = self.observer.groups();
         let [root, pods] = groups.map(|group| cgroups.directory("memory", &group.path));
-        let notifier = match cgroups.is_unified() {
-            true => Notifier::v2(&root, &pods),
-            false => Notifier::v1(&root, self.observer.observe(Signal::Memory)?.all).await,
+        let notifier = if cgroups.is_unified() {
+            Notifier::v2(&root, &pods)
+        } else {
+            Notifier::v1(&root, self.observer.observe(Signal::Memory)?.all).await
         };
         let warn = |error: &_| tracing::info!(%error, "the memory cgroup sends no notifications");
         notifier.inspect_err(warn).ok()
@@ -139,12 +140,13 @@ impl Loop {
             }
         }
         let (pressure, is_under) = (self.pressure, self.rules.is_under_pressure(now));
-        self.manager
-            .conditions
-            .send_if_modified(|all| match is_under {
-                true => all.insert(pressure),
-                false => all.remove(&pressure),
-            });
+        self.manager.conditions.send_if_modified(|all| {
+            if is_under {
+                all.insert(pressure)
+            } else {
+                all.remove(&pressure)
+            }
+        });
     }
 
     /// The shortage of a signal as it is now, if it still is one.

@@ -76,9 +76,10 @@ impl Trend {
         let fastest = assumed_rate(resource).max(self.rate.saturating_mul(2));
         let seconds = (headroom as f64 / fastest as f64).min(MAX_INTERVAL.as_secs_f64());
         let earliest = Duration::from_secs_f64(seconds).max(MIN_INTERVAL);
-        let latest = match self.rate.saturating_mul(FALLING_SECONDS) > headroom {
-            true => earliest,
-            false => earliest.max(STEADY_INTERVAL),
+        let latest = if self.rate.saturating_mul(FALLING_SECONDS) > headroom {
+            earliest
+        } else {
+            earliest.max(STEADY_INTERVAL)
         };
         Interval { earliest, latest }
     }

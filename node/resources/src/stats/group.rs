@@ -93,9 +93,10 @@ impl Group {
 
     /// The group of a container or sandbox below that of its pod.
     pub fn container(&self, id: &str) -> Group {
-        let name = match self.path.ends_with(".slice") {
-            true => format!("cri-containerd-{id}.scope"),
-            false => id.to_owned(),
+        let name = if self.path.ends_with(".slice") {
+            format!("cri-containerd-{id}.scope")
+        } else {
+            id.to_owned()
         };
         Group {
             path: format!("{}/{name}", self.path),

@@ -14,9 +14,10 @@ fn write(root: &Path, files: &[(&str, &str)]) {
 
 fn group(root: &Path, unified: bool) -> Group {
     let pod = Group::at("/kubepods/podu".into(), |controller, path| {
-        let root = match unified {
-            true => root.to_owned(),
-            false => root.join(controller),
+        let root = if unified {
+            root.to_owned()
+        } else {
+            root.join(controller)
         };
         root.join(path.trim_start_matches('/'))
     });

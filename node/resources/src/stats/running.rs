@@ -123,9 +123,10 @@ mod tests {
     }
 
     fn sandbox(id: &str, name: &str, created_at: i64, ready: bool) -> cri::PodSandbox {
-        let state = match ready {
-            true => cri::PodSandboxState::SandboxReady,
-            false => cri::PodSandboxState::SandboxNotready,
+        let state = if ready {
+            cri::PodSandboxState::SandboxReady
+        } else {
+            cri::PodSandboxState::SandboxNotready
         };
         cri::PodSandbox {
             id: id.into(),
@@ -142,9 +143,10 @@ mod tests {
     }
 
     fn container(id: &str, sandbox: &str, name: &str, running: bool) -> cri::Container {
-        let state = match running {
-            true => cri::ContainerState::ContainerRunning,
-            false => cri::ContainerState::ContainerExited,
+        let state = if running {
+            cri::ContainerState::ContainerRunning
+        } else {
+            cri::ContainerState::ContainerExited
         };
         cri::Container {
             id: id.into(),

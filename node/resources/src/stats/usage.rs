@@ -46,9 +46,10 @@ impl Usage {
         let mut system = vec![("kubelet", Process::own())];
         let listener = Process::listening_at(provider.deps.cri.socket()).await;
         system.extend(listener.map(|process| ("runtime", process)));
-        let volumes = match disks {
-            true => volumes(provider).await,
-            false => HashMap::new(),
+        let volumes = if disks {
+            volumes(provider).await
+        } else {
+            HashMap::new()
         };
         Ok(Usage {
             volumes,

@@ -91,12 +91,13 @@ impl DropIn {
             let key = key.join(".");
             return Err(DropInError::Reserved { key, fix });
         }
-        match handlers::set_cgroup_driver(&mut merged, systemd_cgroup) {
-            true => Ok(merged),
-            false => Err(DropInError::Reserved {
+        if handlers::set_cgroup_driver(&mut merged, systemd_cgroup) {
+            Ok(merged)
+        } else {
+            Err(DropInError::Reserved {
                 key: SYSTEMD_CGROUP.into(),
                 fix: "use --kubelet-arg=cgroup-driver",
-            }),
+            })
         }
     }
 
@@ -309,9 +310,10 @@ mod tests {
             let mut search = Search::default();
             for start in 0..40 {
                 let used = admitted(&search);
-                match start < other_failures || used.iter().any(is_broken) {
-                    true => search.failed(used.last(), "no".into()),
-                    false => search.started(),
+                if start < other_failures || used.iter().any(is_broken) {
+                    search.failed(used.last(), "no".into())
+                } else {
+                    search.started()
                 }
             }
             let good: Vec<_> = files.iter().filter(|f| !is_broken(f)).cloned().collect();

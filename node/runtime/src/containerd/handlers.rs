@@ -46,12 +46,13 @@ pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
             .filter(|path| path.is_file())
             .or_else(|| find_program(program))
     });
-    match handlers.iter().any(|handler| handler.name == DEFAULT) {
-        true => Ok(handlers),
-        false => Err(ContainerdError::NotInstalled {
+    if handlers.iter().any(|handler| handler.name == DEFAULT) {
+        Ok(handlers)
+    } else {
+        Err(ContainerdError::NotInstalled {
             program: "runc",
             package: "runc",
-        }),
+        })
     }
 }
 

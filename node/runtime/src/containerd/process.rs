@@ -72,9 +72,12 @@ fn with_transparent_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
 pub(super) async fn try_program(program: &Path) -> Result<(), ContainerdError> {
     let mut command = Command::new(program);
     let output = command.arg("--version").kill_on_drop(true).output().await;
-    let outcome = output.and_then(|output| match output.status.success() {
-        true => Ok(()),
-        false => Err(std::io::Error::other(output.status.to_string())),
+    let outcome = output.and_then(|output| {
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(std::io::Error::other(output.status.to_string()))
+        }
     });
     outcome.map_err(ContainerdError::file("cannot run", program))
 }

@@ -53,12 +53,11 @@ fn detect(root: &Path) -> Option<&'static str> {
     let snapshots = directory(root, OVERLAYFS);
     std::fs::create_dir_all(root).ok()?;
     let _ = DirBuilder::new().mode(0o700).create(&snapshots);
-    match can_mount_overlay(&snapshots.join("probe"))? {
-        true => Some(OVERLAYFS),
-        false => {
-            tracing::warn!("overlayfs does not work here: each container copies its image");
-            Some(NATIVE)
-        }
+    if can_mount_overlay(&snapshots.join("probe"))? {
+        Some(OVERLAYFS)
+    } else {
+        tracing::warn!("overlayfs does not work here: each container copies its image");
+        Some(NATIVE)
     }
 }
 

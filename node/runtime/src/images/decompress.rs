@@ -31,9 +31,10 @@ fn copy_zstd_frame(input: &mut dyn BufRead, output: &mut dyn Write) -> io::Resul
         Ok(mut frame) => {
             let copied = io::copy(&mut frame, output)?;
             let stored = frame.decoder.get_checksum_from_data();
-            return match stored.is_none() || stored == frame.decoder.get_calculated_checksum() {
-                true => Ok(copied),
-                false => Err(io::Error::other("the zstd checksum is wrong")),
+            return if stored.is_none() || stored == frame.decoder.get_calculated_checksum() {
+                Ok(copied)
+            } else {
+                Err(io::Error::other("the zstd checksum is wrong"))
             };
         }
         Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {

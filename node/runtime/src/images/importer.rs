@@ -191,9 +191,10 @@ impl Importer {
         let file =
             File::open(path).map_err(|error| ImageError::file("cannot read", path, error))?;
         let images = self.import(name, file).await?;
-        match images.is_empty() {
-            true => Err(ImageError::NoImages(name.into())),
-            false => Ok(images),
+        if images.is_empty() {
+            Err(ImageError::NoImages(name.into()))
+        } else {
+            Ok(images)
         }
     }
 
@@ -254,9 +255,10 @@ fn by_digest(name: &str, digest: &str) -> Option<String> {
 fn retry_delay(last: Option<Duration>, error: &str) -> Duration {
     let error = error.to_lowercase();
     let of_the_node = ["no space left", "unavailable", "dial", "cannot run"];
-    let longest = match of_the_node.iter().any(|cause| error.contains(cause)) {
-        true => MAX_RETRY_DELAY,
-        false => MAX_DAMAGED_RETRY_DELAY,
+    let longest = if of_the_node.iter().any(|cause| error.contains(cause)) {
+        MAX_RETRY_DELAY
+    } else {
+        MAX_DAMAGED_RETRY_DELAY
     };
     last.map_or(FIRST_RETRY, |last| (last * 2).min(longest))
 }

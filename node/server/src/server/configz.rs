@@ -78,9 +78,10 @@ fn describe(config: &AgentConfig, pod_cidr: Option<&str>) -> Value {
 
 /// Where the node is asked, and by whom.
 fn endpoints(config: &AgentConfig) -> Value {
-    let any = match config.node_ip.is_ipv6() {
-        true => "::",
-        false => "0.0.0.0",
+    let any = if config.node_ip.is_ipv6() {
+        "::"
+    } else {
+        "0.0.0.0"
     };
     json!({
         "kind": "KubeletConfiguration",

@@ -102,12 +102,13 @@ where
     router
         .fallback(|uri: Uri| async move {
             let begins = |prefix: &&str| uri.path().starts_with(*prefix);
-            match DISABLED.iter().any(begins) {
-                true => error_response(
+            if DISABLED.iter().any(begins) {
+                error_response(
                     StatusCode::METHOD_NOT_ALLOWED,
                     "Debug endpoints are disabled.\n",
-                ),
-                false => error_response(StatusCode::NOT_FOUND, "404 page not found\n"),
+                )
+            } else {
+                error_response(StatusCode::NOT_FOUND, "404 page not found\n")
             }
         })
         .layer(from_fn(catch_panic))

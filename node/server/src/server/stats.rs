@@ -37,9 +37,10 @@ pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Respons
         }
     };
     let (now, before) = usage.measured(&context.stats).await;
-    let images = match brief {
-        true => None,
-        false => context.deps.cri.image_usage().await.ok(),
+    let images = if brief {
+        None
+    } else {
+        context.deps.cri.image_usage().await.ok()
     };
     let summary = Summary {
         usage: &usage,

@@ -267,9 +267,10 @@ impl MountOperation {
             let token = json!({"token": text, "expirationTimestamp": Time(expires)});
             tokens.insert(audience.clone(), token);
         }
-        let into = match self.policy.tokens_in_secrets {
-            true => &mut volume.secrets,
-            false => &mut volume.context,
+        let into = if self.policy.tokens_in_secrets {
+            &mut volume.secrets
+        } else {
+            &mut volume.context
         };
         into.insert(TOKENS.into(), json!(tokens).to_string());
         Ok(volume)

@@ -209,9 +209,10 @@ impl VolumePaths {
 
     pub(super) fn write_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
         let directory = self.of_volume(volume_data);
-        match volume_data.block {
-            true => write(&directory, volume_data),
-            false => write(&directory, &volume_data.as_staged()),
+        if volume_data.block {
+            write(&directory, volume_data)
+        } else {
+            write(&directory, &volume_data.as_staged())
         }
     }
 

@@ -119,9 +119,10 @@ fn link_if_free(path: &Path, to: &Path) -> io::Result<()> {
         return Ok(());
     }
     // A link that an agent with deleted data has left is removed, and so is an empty directory.
-    let _ = match path.exists() {
-        false => std::fs::remove_file(path),
-        true => std::fs::remove_dir(path),
+    let _ = if path.exists() {
+        std::fs::remove_dir(path)
+    } else {
+        std::fs::remove_file(path)
     };
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     symlink(to, path)

@@ -71,11 +71,12 @@ impl Driver for LocalVolumes {
     async fn expand(&self, volume: &VolumeUse, _: &Target, bytes: i64) -> Result<i64> {
         let bytes = u64::try_from(bytes).unwrap_or_default();
         let made = LocalVolumes::expand(self, &volume.handle, bytes).await?;
-        match made.ready {
-            true => Ok(signed(made.bytes)),
-            false => Err(Status::failed_precondition(
+        if made.ready {
+            Ok(signed(made.bytes))
+        } else {
+            Err(Status::failed_precondition(
                 "this node lets the file system grow only when no pod uses it",
-            )),
+            ))
         }
     }
 
@@ -169,9 +170,10 @@ impl Node {
         let staging = target.staging.as_deref().unwrap_or(&target.path);
         let mount = mounts::at(staging)?;
         let is_cut_off = mount.is_some_and(|mount| mount.read_only) && !target.read_only;
-        let condition_message = match is_cut_off {
-            true => "the file system is read-only after an error; see the kernel's log",
-            false => "",
+        let condition_message = if is_cut_off {
+            "the file system is read-only after an error; see the kernel's log"
+        } else {
+            ""
         };
         Ok(Usage {
             condition_message: Some(condition_message.into()),
@@ -199,9 +201,10 @@ fn mount(image: &Path, description: &Description, flags: &[String], staging: &Pa
     freed?;
     // Databases want an empty directory. A check of the file system makes it again if it has something to put there.
     let _ = std::fs::remove_dir(staging.join("lost+found"));
-    match grows {
-        true => kind.expand(device, staging),
-        false => Ok(()),
+    if grows {
+        kind.expand(device, staging)
+    } else {
+        Ok(())
     }
 }
 

@@ -83,9 +83,10 @@ pub(super) fn usual(bytes: u64) -> &'static Kind {
             .iter()
             .all(Option::is_some)
     };
-    match can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() {
-        true => ext4,
-        false => xfs,
+    if can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() {
+        ext4
+    } else {
+        xfs
     }
 }
 

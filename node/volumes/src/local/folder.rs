@@ -118,11 +118,12 @@ impl Folders {
             .bytes()
             .next()
             .is_some_and(|c| c.is_ascii_alphanumeric());
-        match begins && handle.len() <= MAX_HANDLE_BYTES && handle.bytes().all(is_name) {
-            true => Ok(self.root.join(handle)),
-            false => Err(Status::invalid_argument(format!(
+        if begins && handle.len() <= MAX_HANDLE_BYTES && handle.bytes().all(is_name) {
+            Ok(self.root.join(handle))
+        } else {
+            Err(Status::invalid_argument(format!(
                 "{handle:?} is not a valid handle of a local volume"
-            ))),
+            )))
         }
     }
 

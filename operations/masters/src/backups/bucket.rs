@@ -94,9 +94,10 @@ fn url(options: &BucketOptions, bucket: &str) -> Result<String> {
     };
     let suits_dns = host.ends_with(".amazonaws.com") && !bucket.contains('.');
     let by_dns = options.lookup_by_dns.unwrap_or(suits_dns);
-    let url = match by_dns {
-        true => format!("{scheme}://{bucket}.{host}"),
-        false => format!("{scheme}://{host}/{bucket}"),
+    let url = if by_dns {
+        format!("{scheme}://{bucket}.{host}")
+    } else {
+        format!("{scheme}://{host}/{bucket}")
     };
     ensure!(
         !host.contains("://") && url.parse::<http::Uri>().is_ok() && url::Url::parse(&url).is_ok(),

@@ -176,16 +176,17 @@ impl Api {
         record
             .set(scope, token.as_ref(), &own)
             .map_err(Status::internal_error)?;
-        match json_key::put(&self.store, KEY, revision, &record)
+        if json_key::put(&self.store, KEY, revision, &record)
             .await
             .map_err(unavailable)?
         {
-            true => Ok(json!({})),
-            false => Err(Status::new(
+            Ok(json!({}))
+        } else {
+            Err(Status::new(
                 409,
                 Reason::Conflict,
                 "the tokens were changed at the same time; try again",
-            )),
+            ))
         }
     }
 }

@@ -133,9 +133,10 @@ impl Record {
             _ => self.disable_local_storage |= start.disable_local_storage,
         }
         self.note_changes(&before, &format!("flags of {}", start.name), now);
-        match own.is_empty() {
-            true => self.flags.remove(start.name),
-            false => self.flags.insert(start.name.to_owned(), own),
+        if own.is_empty() {
+            self.flags.remove(start.name)
+        } else {
+            self.flags.insert(start.name.to_owned(), own)
         };
         Ok(())
     }

@@ -77,9 +77,10 @@ fn fill(folder: &Path, program: &Path, collects_garbage: bool) -> Result<()> {
     if let Some(installed) = node::find_program("kubectl").filter(|_| !kubectl.exists()) {
         link(&std::path::absolute(installed)?, &kubectl)?;
     }
-    match collects_garbage {
-        true => fs::write(folder.join(GARBAGE_COLLECTION), "")?,
-        false => atomic_file::remove(&folder.join(GARBAGE_COLLECTION))?,
+    if collects_garbage {
+        fs::write(folder.join(GARBAGE_COLLECTION), "")?
+    } else {
+        atomic_file::remove(&folder.join(GARBAGE_COLLECTION))?
     }
     Ok(())
 }

@@ -105,9 +105,10 @@ impl DataDir {
 
     /// Saves the objects, unless the test has removed the directory.
     pub fn save(&self, state: &State) -> Result<()> {
-        match self.file.parent().is_some_and(Path::exists) {
-            true => state.write(State::create_file(&self.file)?),
-            false => Ok(()),
+        if self.file.parent().is_some_and(Path::exists) {
+            state.write(State::create_file(&self.file)?)
+        } else {
+            Ok(())
         }
     }
 }

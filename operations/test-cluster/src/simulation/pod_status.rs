@@ -89,11 +89,12 @@ fn keep_running(pod: &Value, status: &mut Value, now: &str) {
     }
     let holds = |kind: &str| condition(status, kind)["status"] == "True";
     let mut gates = pod.list(&["spec", "readinessGates"]).iter();
-    let reason = match holds("ContainersReady") {
-        true => gates
+    let reason = if holds("ContainersReady") {
+        gates
             .any(|gate| !holds(gate.text(&["conditionType"])))
-            .then_some("ReadinessGatesNotReady"),
-        false => Some("ContainersNotReady"),
+            .then_some("ReadinessGatesNotReady")
+    } else {
+        Some("ContainersNotReady")
     };
     set_condition(status, "Ready", reason.is_none(), reason, now);
 }

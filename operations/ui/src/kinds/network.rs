@@ -116,11 +116,12 @@ pub fn endpoint_slice(mut row: Row, slice: &Value) -> Row {
 
 pub fn ingress(row: Row, ingress: &Value) -> Row {
     let (spec, external) = (&ingress["spec"], external_addresses(ingress));
-    let row = match external.is_empty() {
-        true => row
+    let row = if external.is_empty() {
+        row
             .status(Level::Warning, "Pending")
-            .why("no ingress controller has given it an address; the server flag --ingress-controller traefik installs one"),
-        false => row.status(Level::Ok, "Active"),
+            .why("no ingress controller has given it an address; the server flag --ingress-controller traefik installs one")
+    } else {
+        row.status(Level::Ok, "Active")
     };
     let rules = spec.list(&["rules"]).iter();
     let backends = rules

@@ -44,9 +44,10 @@ pub fn job(row: Row, job: &Value) -> Row {
 
 pub fn cron_job(row: Row, cron_job: &Value) -> Row {
     let spec = &cron_job["spec"];
-    let row = match spec.flag(&["suspend"]) {
-        true => row.status(Level::Idle, "Suspended"),
-        false => row.status(Level::Ok, "Scheduled"),
+    let row = if spec.flag(&["suspend"]) {
+        row.status(Level::Idle, "Suspended")
+    } else {
+        row.status(Level::Ok, "Scheduled")
     };
     row.with("schedule", spec.text(&["schedule"]))
         .with("images", images(&spec["jobTemplate"]))

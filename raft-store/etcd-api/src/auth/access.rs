@@ -87,9 +87,10 @@ impl Access<'_> {
 
     /// A lease belongs to whoever has all its keys.
     pub fn lease(&self, operation: Operation, id: i64) -> Decision {
-        match id == 0 || self.root().is_ok() {
-            true => Ok(()),
-            false => self.keys(operation, &self.store.lease_keys(id)?),
+        if id == 0 || self.root().is_ok() {
+            Ok(())
+        } else {
+            self.keys(operation, &self.store.lease_keys(id)?)
         }
     }
 

@@ -100,11 +100,12 @@ impl Jwt {
             username: String::new(),
             revision: 0,
         });
-        match jwt.private.is_none()
+        if jwt.private.is_none()
             || probe.is_some_and(|token| jwt.verify(token.as_bytes()).is_some())
         {
-            true => Ok(Self { ttl, ..jwt }),
-            false => Err(JwtError::Mismatch),
+            Ok(Self { ttl, ..jwt })
+        } else {
+            Err(JwtError::Mismatch)
         }
     }
 

@@ -170,9 +170,10 @@ impl Auth for Front {
         request: Request<pb::AuthUserAddRequest>,
     ) -> Reply<pb::AuthUserAddResponse> {
         let request = request.into_inner();
-        let hash = match request.options.unwrap_or_default().no_password {
-            true => None,
-            false => Some(self.hash_password(request.password).await?),
+        let hash = if request.options.unwrap_or_default().no_password {
+            None
+        } else {
+            Some(self.hash_password(request.password).await?)
         };
         let header = self
             .change_auth(|state| state.add_user(&request.name, hash.as_deref()))
@@ -220,11 +221,12 @@ impl Auth for Front {
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Reply<pb::AuthUserChangePasswordResponse> {
         let request = request.into_inner();
-        let hash = match request.password.is_empty() {
-            true => BASE64_STANDARD
+        let hash = if request.password.is_empty() {
+            BASE64_STANDARD
                 .decode(request.hashed_password)
-                .map_err(|_| AuthError::NoPasswordUser)?,
-            false => self.hash_password(request.password).await?,
+                .map_err(|_| AuthError::NoPasswordUser)?
+        } else {
+            self.hash_password(request.password).await?
         };
         let header = self
             .change_auth(|state| state.change_password(&request.name, &hash))

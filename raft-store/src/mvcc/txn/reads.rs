@@ -30,9 +30,10 @@ pub fn measure(
     if reads_little(request) {
         return Ok(0);
     }
-    let mut left = match is_read_only(request) {
-        true => ReadBudget::of_reads(),
-        false => ReadBudget::of_write(),
+    let mut left = if is_read_only(request) {
+        ReadBudget::of_reads()
+    } else {
+        ReadBudget::of_write()
     };
     let path = Path::take(view, request, &mut left)?;
     measure_branch(view, horizon, path.branch(request), &path, &mut left)?;

@@ -51,9 +51,10 @@ impl Disks {
     /// Makes a volume, empty or with the content of another image. One that is there already must have this size.
     pub async fn create(&self, id: &str, bytes: u64, source: Option<&Path>) -> Result<(), Status> {
         if let Ok(image) = self.volume(id) {
-            return match size(&image)? == bytes {
-                true => Ok(()),
-                false => Err(Status::already_exists("the volume has another size")),
+            return if size(&image)? == bytes {
+                Ok(())
+            } else {
+                Err(Status::already_exists("the volume has another size"))
             };
         }
         let folder = self.volumes.join(id);
@@ -140,12 +141,13 @@ pub fn size(image: &Path) -> Result<u64, Status> {
 }
 
 fn existing(image: PathBuf) -> Result<PathBuf, Status> {
-    match image.exists() {
-        true => Ok(image),
-        false => Err(Status::not_found(format!(
+    if image.exists() {
+        Ok(image)
+    } else {
+        Err(Status::not_found(format!(
             "{} is not there",
             image.display()
-        ))),
+        )))
     }
 }
 

@@ -112,9 +112,10 @@ impl Plugin {
         if mounts_at(target)? > 0 {
             return Ok(());
         }
-        match is_block {
-            true => drop(std::fs::File::create(target)?),
-            false => std::fs::create_dir_all(target)?,
+        if is_block {
+            drop(std::fs::File::create(target)?)
+        } else {
+            std::fs::create_dir_all(target)?
         }
         run!("mount", "--bind", &source, target).await?;
         if request.readonly {

@@ -170,9 +170,10 @@ where
     if all.iter().any(|one| one == finalizer) == wanted {
         return Ok(());
     }
-    match wanted {
-        true => all.push(finalizer.into()),
-        false => all.retain(|one| one != finalizer),
+    if wanted {
+        all.push(finalizer.into())
+    } else {
+        all.retain(|one| one != finalizer)
     }
     let version = object.resource_version();
     merge(

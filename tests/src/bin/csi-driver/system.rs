@@ -12,12 +12,13 @@ pub async fn run(program: &str, arguments: &[&OsStr]) -> Result<String, Status> 
         .output()
         .await?;
     let printed = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match output.status.success() {
-        true => Ok(printed(&output.stdout)),
-        false => Err(Status::internal(format!(
+    if output.status.success() {
+        Ok(printed(&output.stdout))
+    } else {
+        Err(Status::internal(format!(
             "{program}: {}",
             printed(&output.stderr)
-        ))),
+        )))
     }
 }
 

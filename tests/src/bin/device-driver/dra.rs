@@ -205,9 +205,10 @@ impl DraResourceHealth for Driver {
         let pool = self.node.clone();
         let reports = self.data.watch().map(move |devices| {
             let report = |(device_name, is_healthy)| {
-                let (status, message) = match is_healthy {
-                    true => (health::HealthStatus::Healthy, ""),
-                    false => (health::HealthStatus::Unhealthy, "overheated"),
+                let (status, message) = if is_healthy {
+                    (health::HealthStatus::Healthy, "")
+                } else {
+                    (health::HealthStatus::Unhealthy, "overheated")
                 };
                 health::DeviceHealth {
                     device: Some(health::DeviceIdentifier {

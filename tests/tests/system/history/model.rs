@@ -233,9 +233,10 @@ impl Model {
                 random.random_range(self.undoable.len().saturating_sub(2)..self.undoable.len());
             let (id, change) = self.undoable.remove(at);
             let command = format!("undo --change={id} --yes");
-            match self.undo(&change) {
-                true => drop(xebec(kubectl, &command)?),
-                false => fails(kubectl, &command, "because of the conflicts")?,
+            if self.undo(&change) {
+                drop(xebec(kubectl, &command)?)
+            } else {
+                fails(kubectl, &command, "because of the conflicts")?
             }
             return Ok(None);
         }

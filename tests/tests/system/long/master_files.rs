@@ -51,9 +51,10 @@ fn serves(master: &mut Machine, kubectl: &Kubectl) -> Result<bool> {
         let secret = kubectl.run("get --raw /api/v1/namespaces/default/secrets/kept")?;
         contains(&secret, "dmFsdWU=").map(|()| true)
     })?;
-    match served {
-        true => master.kill()?,
-        false => master.process = None,
+    if served {
+        master.kill()?
+    } else {
+        master.process = None;
     }
     Ok(served)
 }

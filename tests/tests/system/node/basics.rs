@@ -171,9 +171,10 @@ async fn older_clients(cluster: &Cluster, running: &str, ended: String) -> Resul
         let mut channels = [const { Vec::new() }; 4];
         for message in websocket_messages(&client, &exec, protocol).await? {
             let (channel, payload) = message.split_first().context("a channel")?;
-            let (channel, payload) = match is_base64 {
-                true => (channel - b'0', STANDARD.decode(payload)?),
-                false => (*channel, payload.to_vec()),
+            let (channel, payload) = if is_base64 {
+                (channel - b'0', STANDARD.decode(payload)?)
+            } else {
+                (*channel, payload.to_vec())
             };
             channels[usize::from(channel)].extend(payload);
         }

@@ -13,9 +13,10 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 fn cgroup_file(below: &str, v1: &str, v2: &str) -> PathBuf {
     let root = Path::new("/sys/fs/cgroup");
     let controller = v1.split('.').next().unwrap_or_default();
-    let (top, file) = match root.join("cgroup.controllers").exists() {
-        true => (root.to_owned(), v2),
-        false => (root.join(controller), v1),
+    let (top, file) = if root.join("cgroup.controllers").exists() {
+        (root.to_owned(), v2)
+    } else {
+        (root.join(controller), v1)
     };
     top.join("kubepods").join(below).join(file)
 }

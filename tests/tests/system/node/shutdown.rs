@@ -199,11 +199,12 @@ fn a_leading_master_stops_its_pods_and_hands_over_at_a_shutdown() -> Result<()> 
     let (_, afterwards) = log
         .split_once("all pods have stopped")
         .context(log.clone())?;
-    match still_leads {
+    if still_leads {
         // On a busy machine the successor's election may outlast the wait for it.
-        true => contains(afterwards, "transferred leadership")
-            .or_else(|_| contains(afterwards, "leadership transfer timed out"))?,
-        false => println!("a busy machine has elected another leader before the shutdown"),
+        contains(afterwards, "transferred leadership")
+            .or_else(|_| contains(afterwards, "leadership transfer timed out"))?
+    } else {
+        println!("a busy machine has elected another leader before the shutdown")
     }
     eventually(
         "another master leads, and the pod runs elsewhere",

@@ -59,9 +59,10 @@ fn of_kubeadm(
     experimental: bool,
 ) -> Vec<String> {
     let [client, peer, metrics] = ports;
-    let (corrupt, progress) = match experimental {
-        false => ("feature-gates=InitialCorruptCheck=true", ""),
-        true => ("experimental-initial-corrupt-check=true", "experimental-"),
+    let (corrupt, progress) = if experimental {
+        ("experimental-initial-corrupt-check=true", "experimental-")
+    } else {
+        ("feature-gates=InitialCorruptCheck=true", "")
     };
     vec![
         format!("--advertise-client-urls=https://127.0.0.2:{client}"),

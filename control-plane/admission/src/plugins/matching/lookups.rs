@@ -58,9 +58,10 @@ impl<'a> Lookups<'a> {
     /// 404 where it is not there.
     pub async fn own_namespace(&self, write: &Attributes) -> Result<Option<Arc<Value>>, Status> {
         let is_namespace = write.group.is_empty() && write.resource == "namespaces";
-        match write.namespace.is_empty() || is_namespace {
-            true => Ok(None),
-            false => self.namespace(write).await.cloned().map(Some),
+        if write.namespace.is_empty() || is_namespace {
+            Ok(None)
+        } else {
+            self.namespace(write).await.cloned().map(Some)
         }
     }
 }

@@ -53,15 +53,16 @@ pub(super) struct Hooks {
 
 impl Hooks {
     pub fn new(reader: Arc<dyn ObjectReader>, is_mutating: bool) -> Self {
-        let (policies, bindings) = match is_mutating {
-            true => (
+        let (policies, bindings) = if is_mutating {
+            (
                 "mutatingadmissionpolicies",
                 "mutatingadmissionpolicybindings",
-            ),
-            false => (
+            )
+        } else {
+            (
                 "validatingadmissionpolicies",
                 "validatingadmissionpolicybindings",
-            ),
+            )
         };
         Self {
             current: Memoized::new(&*reader, GROUP, [policies, bindings]),

@@ -144,9 +144,10 @@ async fn change(
     let versioned = versioned_cache
         .get(&*shared.interfaces, write, mapping.clone())
         .await?;
-    let namespace = match policy.reads.namespace {
-        true => lookups.own_namespace(write).await?,
-        false => None,
+    let namespace = if policy.reads.namespace {
+        lookups.own_namespace(write).await?
+    } else {
+        None
     };
     let mut source =
         ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
@@ -217,11 +218,12 @@ impl Step<'_> {
         };
         let unknown = self.shared.interfaces.complete(self.mapping, &mut object);
         let unknown = unknown.map_err(Failure::Fatal)?;
-        match unknown.is_empty() {
-            true => Ok(Some(object)),
-            false => Err(Failure::Fatal(Status::internal_error(
+        if unknown.is_empty() {
+            Ok(Some(object))
+        } else {
+            Err(Failure::Fatal(Status::internal_error(
                 strict_decoding_message(&unknown),
-            ))),
+            )))
         }
     }
 

@@ -122,9 +122,10 @@ pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> 
                 continue;
             }
         };
-        let namespace = match invocation.policy.reads.namespace {
-            true => lookups.own_namespace(write).await?,
-            false => None,
+        let namespace = if invocation.policy.reads.namespace {
+            lookups.own_namespace(write).await?
+        } else {
+            None
         };
         let source =
             ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
@@ -168,9 +169,12 @@ fn evaluate(
         Err(why) => Err(why),
     };
     let is_evaluated = failures.is_ok();
-    let failures = failures.unwrap_or_else(|why| match policy.ignores_failures {
-        true => Vec::new(),
-        false => vec![Failure::of_evaluation(why)],
+    let failures = failures.unwrap_or_else(|why| {
+        if policy.ignores_failures {
+            Vec::new()
+        } else {
+            vec![Failure::of_evaluation(why)]
+        }
     });
     for failure in failures {
         act(invocation, &failure, write, findings);
@@ -277,9 +281,10 @@ fn message(
             }
         }
     }
-    match validation.message.is_empty() {
-        true => format!("failed expression: {}", validation.test.text.trim()),
-        false => validation.message.clone(),
+    if validation.message.is_empty() {
+        format!("failed expression: {}", validation.test.text.trim())
+    } else {
+        validation.message.clone()
     }
 }
 

@@ -74,12 +74,13 @@ pub async fn run_quota_controller(
         if quotas_changed {
             unserved = !watch_counted(&client, &*reader, &mut watches);
         }
-        let quotas = match namespaces.contains("") {
-            true => reader.list("", QUOTAS, None),
-            false => namespaces
+        let quotas = if namespaces.contains("") {
+            reader.list("", QUOTAS, None)
+        } else {
+            namespaces
                 .iter()
                 .flat_map(|n| reader.list("", QUOTAS, Some(n)))
-                .collect(),
+                .collect()
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {

@@ -51,11 +51,12 @@ fn claim_selected(scope: &Value, claim: &Value) -> bool {
         ],
     ]
     .map(|path| claim.text(path));
-    match classes.iter().all(|class| class.is_empty()) {
-        true => selects(scope, ""),
-        false => classes
+    if classes.iter().all(|class| class.is_empty()) {
+        selects(scope, "")
+    } else {
+        classes
             .iter()
-            .any(|class| !class.is_empty() && selects(scope, class)),
+            .any(|class| !class.is_empty() && selects(scope, class))
     }
 }
 

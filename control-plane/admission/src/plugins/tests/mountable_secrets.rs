@@ -73,9 +73,10 @@ async fn pods_use_the_secrets_that_their_account_lists() {
         for allowed in [spec("limited", "listed"), spec("free", "other")] {
             cluster.write("pods", allowed, None).await.expect(expect);
         }
-        let what = match expect.starts_with("image") {
-            true => "imagePullSecret",
-            false => "secret",
+        let what = if expect.starts_with("image") {
+            "imagePullSecret"
+        } else {
+            "secret"
         };
         let expect = format!("pods \"p\" is forbidden: {expect} {BY} {what}");
         cluster

@@ -161,22 +161,22 @@ impl Webhook {
             let reason = format!("failed to call webhook: {error}");
             Failure::of_webhook(error.code, reason)
         })?;
-        let verdict = match reply.is_large() {
-            false => review::verdict(version, &uid, mutating, &reply.body),
-            true => {
-                let read = move || review::verdict(version, &uid, mutating, &reply.body);
-                let read = tokio::task::spawn_blocking(read).await;
-                read.unwrap_or_else(|error| Err(error.to_string()))
-            }
+        let verdict = if reply.is_large() {
+            let read = move || review::verdict(version, &uid, mutating, &reply.body);
+            let read = tokio::task::spawn_blocking(read).await;
+            read.unwrap_or_else(|error| Err(error.to_string()))
+        } else {
+            review::verdict(version, &uid, mutating, &reply.body)
         };
         let verdict = verdict.map_err(|reason| {
             let reason = format!("received invalid webhook response: {reason}");
             Failure::of_webhook(503, reason)
         })?;
         self.record(write, &verdict);
-        match verdict.allowed {
-            true => Ok(verdict),
-            false => Err(Failure::Denied(review::denied(&self.name, verdict.result))),
+        if verdict.allowed {
+            Ok(verdict)
+        } else {
+            Err(Failure::Denied(review::denied(&self.name, verdict.result)))
         }
     }
 
@@ -195,28 +195,28 @@ impl Webhook {
             Some(deadline) => deadline.saturating_duration_since(Instant::now()),
             None => Duration::MAX,
         };
-        match left.is_zero() {
-            false => Ok(self.timeout.min(left)),
-            true => Err(Failure::Impossible(Status::timeout(
+        if left.is_zero() {
+            Err(Failure::Impossible(Status::timeout(
                 "request did not complete within requested timeout",
                 0,
-            ))),
+            )))
+        } else {
+            Ok(self.timeout.min(left))
         }
     }
 
     fn record(&self, write: &Attributes, verdict: &Verdict) {
         for (key, value) in &verdict.audit_annotations {
             let key = format!("{}/{key}", self.name);
-            match qualified_name_errors(&key).is_empty() {
-                true => write
+            if qualified_name_errors(&key).is_empty() {
+                write
                     .recorder
-                    .annotate(AuditLevel::Metadata, &key, || value.clone()),
-                false => {
-                    tracing::warn!(
-                        key,
-                        "dropped an invalid audit annotation of an admission webhook"
-                    )
-                }
+                    .annotate(AuditLevel::Metadata, &key, || value.clone())
+            } else {
+                tracing::warn!(
+                    key,
+                    "dropped an invalid audit annotation of an admission webhook"
+                )
             }
         }
         for sentence in &verdict.warnings {

@@ -138,18 +138,17 @@ async fn patched(
         return Err(Failure::Impossible(Status::internal_error(why)));
     };
     let interfaces = &shared.interfaces;
-    let changed = match verdict.patch.len() < LARGE_PATCH_BYTES {
-        true => applied(&**interfaces, &versioned.mapping, object, &patch),
-        false => {
-            let (interfaces, mapping, object) = (
-                interfaces.clone(),
-                versioned.mapping.clone(),
-                object.clone(),
-            );
-            let work = move || applied(&*interfaces, &mapping, &object, &patch);
-            let done = tokio::task::spawn_blocking(work).await;
-            done.unwrap_or_else(|error| Err(Status::internal_error(error)))
-        }
+    let changed = if verdict.patch.len() < LARGE_PATCH_BYTES {
+        applied(&**interfaces, &versioned.mapping, object, &patch)
+    } else {
+        let (interfaces, mapping, object) = (
+            interfaces.clone(),
+            versioned.mapping.clone(),
+            object.clone(),
+        );
+        let work = move || applied(&*interfaces, &mapping, &object, &patch);
+        let done = tokio::task::spawn_blocking(work).await;
+        done.unwrap_or_else(|error| Err(Status::internal_error(error)))
     };
     let Some(changed) = changed.map_err(Failure::Impossible)? else {
         return Ok(None);

@@ -143,9 +143,10 @@ async fn set_terminating(
     further: &[Value],
 ) -> Result<(), Status> {
     let before = terminating(spec);
-    let since = match before.text(&["status"]) == status {
-        true => before.text(&["lastTransitionTime"]).to_owned(),
-        false => format_time(Timestamp::now()),
+    let since = if before.text(&["status"]) == status {
+        before.text(&["lastTransitionTime"]).to_owned()
+    } else {
+        format_time(Timestamp::now())
     };
     let others = spec.list(&["status", "conditions"]).iter();
     let mut conditions: Vec<Value> = others

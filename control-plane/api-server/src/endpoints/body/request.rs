@@ -112,22 +112,24 @@ async fn read(mut body: IncomingBody, user: &str) -> Result<Bytes, Status> {
         all.extend_from_slice(&data);
     }
     let body = if all.is_empty() { first } else { all.freeze() };
-    Ok(match body.len() < SMALL_BYTES {
-        true => body,
-        false => Bytes::from_owner(Reserved {
+    Ok(if body.len() < SMALL_BYTES {
+        body
+    } else {
+        Bytes::from_owner(Reserved {
             body,
             _reservation: reservation,
-        }),
+        })
     })
 }
 
 fn reserve(reservation: &mut Reservation<'_>, bytes: usize) -> Result<(), Status> {
-    match reservation.grow_to(bytes) {
-        true => Ok(()),
-        false => Err(Status::too_many_requests(
+    if reservation.grow_to(bytes) {
+        Ok(())
+    } else {
+        Err(Status::too_many_requests(
             "Too many large or slow requests, please try again later.",
             1,
-        )),
+        ))
     }
 }
 

@@ -76,9 +76,10 @@ fn cost_of<T>(step: impl FnOnce() -> T) -> (T, Duration) {
         READING.set((began, before));
     }
     let output = step();
-    match began.elapsed() < COSTLY {
-        true => (output, Duration::ZERO),
-        false => (output, processor_time().saturating_sub(before)),
+    if began.elapsed() < COSTLY {
+        (output, Duration::ZERO)
+    } else {
+        (output, processor_time().saturating_sub(before))
     }
 }
 

@@ -113,9 +113,10 @@ impl ListPieces {
             }),
         };
         let ended = objects.is_empty();
-        let head = match ended {
-            true => serializer.document(&document)?,
-            false => serializer.head(&document)?,
+        let head = if ended {
+            serializer.document(&document)?
+        } else {
+            serializer.head(&document)?
         };
         Ok(Self {
             serializer,

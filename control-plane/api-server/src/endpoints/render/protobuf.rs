@@ -80,11 +80,10 @@ pub(super) async fn list(
             let head = protobuf_list_head(&api_version, kind, meta, length);
             let is_light = length < PIECE_BYTES || objects.iter().all(|o| o.keeps_protobuf());
             let mut list = ListBody::new(head, objects, PROTOBUF_LIST_TAIL, items);
-            match is_light {
-                true => ResponseBody::List(Box::new(list)),
-                false => {
-                    ResponseBody::Pieces(Box::new(std::iter::from_fn(move || list.next_chunk())))
-                }
+            if is_light {
+                ResponseBody::List(Box::new(list))
+            } else {
+                ResponseBody::Pieces(Box::new(std::iter::from_fn(move || list.next_chunk())))
             }
         }
         Some(conversion) => {
@@ -165,9 +164,10 @@ impl Converted {
             }
             Ok((length, objects))
         };
-        match bytes < HEAVY_BYTES {
-            true => work.await,
-            false => heavy.run(work).await,
+        if bytes < HEAVY_BYTES {
+            work.await
+        } else {
+            heavy.run(work).await
         }
     }
 

@@ -83,13 +83,14 @@ fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Re
         .headers
         .get(IF_NONE_MATCH)
         .is_some_and(|v| v.as_bytes() == tag.as_bytes());
-    let mut response = match known {
-        true => Response::new(
+    let mut response = if known {
+        Response::new(
             StatusCode::NOT_MODIFIED,
             JSON,
             ResponseBody::Bytes(bytes::Bytes::new()),
-        ),
-        false => Response::json(StatusCode::OK, document.body),
+        )
+    } else {
+        Response::json(StatusCode::OK, document.body)
     };
     let content_type =
         format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");

@@ -116,9 +116,12 @@ fn summary(
 ) -> (bool, String) {
     let (mut passed, mut lines) = (true, String::new());
     for (name, problem) in checks.iter().filter(|(name, _)| belongs(name, endpoint)) {
-        let shown = |problem: &Problem| match may_see(name) {
-            true => reason(problem),
-            false => "reason withheld".to_owned(),
+        let shown = |problem: &Problem| {
+            if may_see(name) {
+                reason(problem)
+            } else {
+                "reason withheld".to_owned()
+            }
         };
         lines += &match problem {
             _ if is_excluded(name) => format!("[+]{name} excluded: ok\n"),

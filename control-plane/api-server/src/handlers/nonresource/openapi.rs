@@ -35,12 +35,13 @@ pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Sta
         .and_then(|v| v.to_str().ok())
         .unwrap_or_default();
     let as_protobuf = accept.contains(V2_PROTOBUF_ACCEPT) || accept.contains(V2_PROTOBUF);
-    let (name, content_type) = match as_protobuf {
-        true => (
+    let (name, content_type) = if as_protobuf {
+        (
             "/openapi/v2 protobuf",
             HeaderValue::from_static(V2_PROTOBUF),
-        ),
-        false => ("/openapi/v2", JSON),
+        )
+    } else {
+        ("/openapi/v2", JSON)
     };
     let document = served.document_at(core.aggregator.state(), name, |served| {
         let mut more = custom_parts(served);
@@ -97,9 +98,10 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
             Some(written) => written.map(|()| true),
             None => write_openapi_v3(&served.table, rest, &mut document),
         };
-        match written.map_err(Status::internal_error)? {
-            true => Ok(document),
-            false => Err(Status::no_such_path()),
+        if written.map_err(Status::internal_error)? {
+            Ok(document)
+        } else {
+            Err(Status::no_such_path())
         }
     })?;
     response.body = ResponseBody::Bytes(document.body);

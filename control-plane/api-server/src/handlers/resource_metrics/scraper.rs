@@ -54,9 +54,10 @@ impl NodeEntry {
     fn wait_timeout(&self) -> Duration {
         let is_silent = self.since.is_some() && self.metrics.is_none();
         let waited = self.asked.map_or(Duration::ZERO, |at| at.elapsed());
-        let left = match is_silent {
-            true => Duration::ZERO,
-            false => WAIT_TIMEOUT.saturating_sub(waited),
+        let left = if is_silent {
+            Duration::ZERO
+        } else {
+            WAIT_TIMEOUT.saturating_sub(waited)
         };
         left.max(UNRESPONSIVE_WAIT_TIMEOUT)
     }

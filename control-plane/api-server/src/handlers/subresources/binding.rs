@@ -100,14 +100,15 @@ fn check(binding: &Value) -> Result<(), Status> {
     if binding.text(&["target", "name"]).is_empty() {
         errors.push(FieldError::required(&target.child("name"), ""));
     }
-    match errors.is_empty() {
-        true => Ok(()),
+    if errors.is_empty() {
+        Ok(())
+    } else {
         // Upstream does not make these a 422.
-        false => Err(Status::new(
+        Err(Status::new(
             500,
             Reason::Unknown,
             aggregate_message(&errors),
-        )),
+        ))
     }
 }
 

@@ -89,10 +89,11 @@ async fn evict(
         if !ignores_budgets(&object) {
             return evict_healthy(core, cx, resource, &pod, options, &pinned(&pod)).await;
         }
-        let outcome = match pod_is_over(&object) {
-            true => remove(core, cx, resource, options).await,
+        let outcome = if pod_is_over(&object) {
+            remove(core, cx, resource, options).await
+        } else {
             // It may start right now, and count from then on.
-            false => remove(core, cx, resource, &pinned(&pod)).await,
+            remove(core, cx, resource, &pinned(&pod)).await
         };
         match outcome {
             Err(status) if status.is_conflict() && !own_version && attempt < ATTEMPTS_LIMIT => {}

@@ -264,9 +264,10 @@ fn resolved(path: &str) -> Cow<'_, str> {
             _ => parts.push(part),
         }
     }
-    let end = match path.ends_with('/') && !parts.is_empty() {
-        true => "/",
-        false => "",
+    let end = if path.ends_with('/') && !parts.is_empty() {
+        "/"
+    } else {
+        ""
     };
     format!("/{}{end}", parts.join("/")).into()
 }

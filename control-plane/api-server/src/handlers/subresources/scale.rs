@@ -146,9 +146,10 @@ fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
     if let Some(replicas) = object.number(&["spec", "replicas"]).filter(|r| *r != 0) {
         scale.set(&["spec", "replicas"], replicas);
     }
-    let selector = match resource.is("", "replicationcontrollers") {
-        true => LabelSelector::from_map(object.map(&["spec", "selector"])),
-        false => LabelSelector::from_object(object.field(&["spec", "selector"])),
+    let selector = if resource.is("", "replicationcontrollers") {
+        LabelSelector::from_map(object.map(&["spec", "selector"]))
+    } else {
+        LabelSelector::from_object(object.field(&["spec", "selector"]))
     };
     if let Some(selector) = selector.ok().filter(|s| !s.is_everything()) {
         scale.set(&["status", "selector"], selector.to_string());

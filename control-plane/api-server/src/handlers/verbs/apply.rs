@@ -93,9 +93,10 @@ pub(super) async fn apply_object(
         check_no_uid(resource, &object)?;
         super::create::create_applied(core, cx, resource, object, dry_run).await
     };
-    let outcome = match cx.info.subresource.is_empty() {
-        true => super::create_on_update::run(core, cx, resource, update, create).await?,
-        false => (StatusCode::OK, update().await?),
+    let outcome = if cx.info.subresource.is_empty() {
+        super::create_on_update::run(core, cx, resource, update, create).await?
+    } else {
+        (StatusCode::OK, update().await?)
     };
     decoding::report(cx, validation, &found.lock(), &expected)?;
     Ok(outcome)

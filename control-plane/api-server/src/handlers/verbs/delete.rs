@@ -161,9 +161,10 @@ async fn attempt(
     let mut attributes =
         admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
     let json = current.json();
-    let split = match core.reads_whole_object(&attributes) {
-        true => None,
-        false => Unparsed::split(cx, resource, &json),
+    let split = if core.reads_whole_object(&attributes) {
+        None
+    } else {
+        Unparsed::split(cx, resource, &json)
     };
     let (object, unparsed) =
         split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));

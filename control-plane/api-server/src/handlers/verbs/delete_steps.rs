@@ -60,9 +60,10 @@ pub(super) fn decide(
     if waits && !graceful {
         mark(&mut marked, now);
     }
-    match same(&marked, object) {
-        true => Step::Nothing,
-        false => Step::Mark(marked),
+    if same(&marked, object) {
+        Step::Nothing
+    } else {
+        Step::Mark(marked)
     }
 }
 
@@ -119,10 +120,11 @@ fn shorten(object: &mut Value, since: &str, running: i64, asked: i64, now: Times
         .parse::<Timestamp>()
         .map_or(now.as_second(), |t| t.as_second().saturating_sub(running));
     let end = started.saturating_add(asked);
-    let (end, period) = match end < now.as_second() {
+    let (end, period) = if end < now.as_second() {
         // The period is over, but a graceful delete still lets the node have the last word.
-        true => (now.as_second(), asked.min(1)),
-        false => (end, asked),
+        (now.as_second(), asked.min(1))
+    } else {
+        (end, asked)
     };
     let at = Timestamp::from_second(end).unwrap_or(now);
     object.set(&["metadata", "deletionTimestamp"], format_time(at));
@@ -181,9 +183,10 @@ fn finalizers(resource: &Resource, object: &Value, options: &DeleteOptions) -> V
 }
 
 fn set_finalizers(object: &mut Value, finalizers: Vec<String>) {
-    match finalizers.is_empty() {
-        true => drop(object.remove_field(&["metadata", "finalizers"])),
-        false => object.set(&["metadata", "finalizers"], finalizers),
+    if finalizers.is_empty() {
+        drop(object.remove_field(&["metadata", "finalizers"]))
+    } else {
+        object.set(&["metadata", "finalizers"], finalizers)
     }
 }
 

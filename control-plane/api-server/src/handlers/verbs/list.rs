@@ -50,9 +50,12 @@ pub(super) async fn read(
             .map_or(ReadRevision::Newest, ReadRevision::At);
         page.from.clone_from(&token.start);
         let read = at(core, resource, &scope, &page).await;
-        read.map_err(|status| match status.is_expired() {
-            true => Status::continue_expired(Some(token.without_revision().encode())),
-            false => status,
+        read.map_err(|status| {
+            if status.is_expired() {
+                Status::continue_expired(Some(token.without_revision().encode()))
+            } else {
+                status
+            }
         })?
     };
     let mut meta = meta(&selected, &scope);

@@ -49,12 +49,11 @@ pub(super) async fn run(
     resource: &Resource,
     body: RequestBody,
 ) -> Result<Response, Status> {
-    let (status, patched) = match media_type(cx.content_type()) == apply::MEDIA_TYPE {
-        true => apply::apply_object(core, cx, resource, UpdatePath::Main, body).await?,
-        false => {
-            let patched = patch_object(core, cx, resource, UpdatePath::Main, body).await?;
-            (StatusCode::OK, patched)
-        }
+    let (status, patched) = if media_type(cx.content_type()) == apply::MEDIA_TYPE {
+        apply::apply_object(core, cx, resource, UpdatePath::Main, body).await?
+    } else {
+        let patched = patch_object(core, cx, resource, UpdatePath::Main, body).await?;
+        (StatusCode::OK, patched)
     };
     render::object(cx, resource, status, patched)
 }
@@ -107,9 +106,10 @@ pub(crate) async fn patch_object(
         }
         Ok(path.narrowed(object, current))
     };
-    let change = match patch.may_touch_unparsed(path) {
-        true => Change::Edit(&change),
-        false => Change::Update(&change),
+    let change = if patch.may_touch_unparsed(path) {
+        Change::Edit(&change)
+    } else {
+        Change::Update(&change)
     };
     let json = update_object(core, cx, resource, path, change, dry_run).await?;
     decoding::report(cx, validation, &found.lock(), &expected)?;

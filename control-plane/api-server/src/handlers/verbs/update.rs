@@ -160,9 +160,10 @@ pub(crate) async fn update_object(
             Ok(Outcome::Changed(None)) => return Err(resource.not_found(&cx.info.name)),
             Ok(Outcome::ExtraCompareFailed) => newest = false,
             outcome @ (Err(_) | Ok(Outcome::Unchanged)) => {
-                let found = match newest {
-                    true => current.clone(),
-                    false => super::latest(core, cx, resource).await?,
+                let found = if newest {
+                    current.clone()
+                } else {
+                    super::latest(core, cx, resource).await?
                 };
                 if found.revision == current.revision {
                     return outcome.map(|_| current.json().into_owned());
@@ -225,12 +226,13 @@ impl<'a> Draft<'a> {
         let served_old = served(resource, &old);
         let make = |conversions: &Conversions| match change {
             Change::Apply(merge) => merge(&served_old, conversions),
-            Change::Update(make) | Change::Edit(make) => {
-                make(&served_old).map(|object| match path.has_owner() {
-                    true => field_manager::track(cx, resource, conversions, &served_old, object),
-                    false => object,
-                })
-            }
+            Change::Update(make) | Change::Edit(make) => make(&served_old).map(|object| {
+                if path.has_owner() {
+                    field_manager::track(cx, resource, conversions, &served_old, object)
+                } else {
+                    object
+                }
+            }),
         };
         let object = Conversions::resolve(resource, make).await?;
         Ok(Self {

@@ -100,9 +100,10 @@ impl WatchForm {
 
     /// An event about an object of the cache as it is.
     fn stored(&self, event_type: EventType, object: &CachedObject, first: bool) -> Bytes {
-        match self.is_stored_protobuf() {
-            true => self.protobuf(event_type, &object.protobuf()),
-            false => self.line(event_type, &object.json(), first),
+        if self.is_stored_protobuf() {
+            self.protobuf(event_type, &object.protobuf())
+        } else {
+            self.line(event_type, &object.json(), first)
         }
     }
 

@@ -47,9 +47,12 @@ impl Converter {
         let converted = self.ask(&review).await;
         let converted = converted.map_err(|why| Status::new(500, Reason::Unknown, why))?;
         let mut converted = converted.into_iter();
-        let take = |object: Value| match is_other(&object) {
-            true => converted.next().unwrap_or(object),
-            false => object,
+        let take = |object: Value| {
+            if is_other(&object) {
+                converted.next().unwrap_or(object)
+            } else {
+                object
+            }
         };
         Ok(objects.into_iter().map(take).collect())
     }

@@ -33,9 +33,12 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
             && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
     };
     let defaulting = Defaulting::new(version);
-    crd.cache.renew(|object| match is_meant(object) {
-        true => defaulting.of(object),
-        false => None,
+    crd.cache.renew(|object| {
+        if is_meant(object) {
+            defaulting.of(object)
+        } else {
+            None
+        }
     });
 }
 

@@ -44,9 +44,10 @@ impl CrdInfo {
         let prefix = prefix(&spec);
         let key_prefix = format!("{prefix}/");
         let is_reserved = caches.is_reserved(&key_prefix);
-        let cache = match is_reserved {
-            true => Arc::new(KindCache::new(key_prefix, Layout::Whole, Arc::default(), 0)),
-            false => caches.at_prefix(&key_prefix),
+        let cache = if is_reserved {
+            Arc::new(KindCache::new(key_prefix, Layout::Whole, Arc::default(), 0))
+        } else {
+            caches.at_prefix(&key_prefix)
         };
         let mut crd = Self {
             cache,
@@ -94,9 +95,10 @@ impl CrdInfo {
             })
         };
         let versions = crd.spec.versions.iter().filter(|v| v.served);
-        let served = match crd.spec.established {
-            true => versions.map(served).collect(),
-            false => Vec::new(),
+        let served = if crd.spec.established {
+            versions.map(served).collect()
+        } else {
+            Vec::new()
         };
         let stored = Arc::new(resource(&stored));
         crd.served = served;

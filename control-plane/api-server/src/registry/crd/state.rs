@@ -67,9 +67,10 @@ impl CrdState {
     pub async fn settle(&self, registry: &Registry, caches: &Caches) -> Result<(), Status> {
         let name = String::from_utf8_lossy(&self.key[PREFIX.len()..]);
         let cached = caches.at_prefix(PREFIX).get(&name);
-        match cached.is_some_and(|cached| cached.revision == self.revision()) {
-            true => Ok(()),
-            false => registry.settle(caches).await,
+        if cached.is_some_and(|cached| cached.revision == self.revision()) {
+            Ok(())
+        } else {
+            registry.settle(caches).await
         }
     }
 

@@ -313,9 +313,10 @@ impl Caches {
             keys.for_each(|key| objects.insert_key(key));
             return Ok(objects);
         }
-        let at_once = match cache.prefix == SECRETS_PREFIX {
-            true => SECRETS_PER_RANGE,
-            false => RANGE_KEYS,
+        let at_once = if cache.prefix == SECRETS_PREFIX {
+            SECRETS_PER_RANGE
+        } else {
+            RANGE_KEYS
         };
         for keys in keys.chunks(at_once) {
             let range = KeyRange {

@@ -101,9 +101,10 @@ impl KindCache {
 
     fn object_at(&self, key: Arc<str>, entry: &Entry) -> Option<Arc<CachedObject>> {
         let object = CachedObject::new(key, entry)?;
-        Some(Arc::new(match self.prefix == SECRETS_PREFIX {
-            true => object.pack(),
-            false => object,
+        Some(Arc::new(if self.prefix == SECRETS_PREFIX {
+            object.pack()
+        } else {
+            object
         }))
     }
 
@@ -236,13 +237,14 @@ impl KindCache {
     pub fn watch_from_now(&self, scope: Arc<Scope>, initial: bool) -> Watch {
         let state = self.state.read();
         let revision = self.exact(&state);
-        let mut existing: Vec<_> = match initial {
-            true => state
+        let mut existing: Vec<_> = if initial {
+            state
                 .objects
                 .candidates(scope.keys(), scope.node())
                 .cloned()
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         };
         let watcher = self
             .watchers

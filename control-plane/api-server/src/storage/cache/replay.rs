@@ -69,9 +69,10 @@ impl Caches {
         };
         let first = replay.next_batch().await?;
         let rest = stream::try_unfold(replay, |mut replay| async move {
-            match replay.position < replay.end {
-                true => Ok(Some((replay.next_batch().await?, replay))),
-                false => Ok(None),
+            if replay.position < replay.end {
+                Ok(Some((replay.next_batch().await?, replay)))
+            } else {
+                Ok(None)
             }
         });
         watch.replay_first(first, rest.boxed());

@@ -123,9 +123,10 @@ impl Watch {
         }
         self.watcher.poll(cx).map(|events| match events {
             WatcherEvents::Events(events) => {
-                match self.events.is_empty() {
-                    true => self.events = events,
-                    false => self.events.extend(events),
+                if self.events.is_empty() {
+                    self.events = events;
+                } else {
+                    self.events.extend(events)
                 }
                 true
             }

@@ -78,9 +78,12 @@ impl EncryptedStore {
     fn adopt(&self, entry: &Entry) -> Result<(), EncryptionError> {
         let ring = Arc::new(decode(entry, &self.0.root_path)?);
         // Responses may come in another order than they were asked for.
-        self.0.ring.rcu(|held| match held.revision < ring.revision {
-            true => ring.clone(),
-            false => held.clone(),
+        self.0.ring.rcu(|held| {
+            if held.revision < ring.revision {
+                ring.clone()
+            } else {
+                held.clone()
+            }
         });
         Ok(())
     }

@@ -23,9 +23,10 @@ impl InitialKeys {
 
     /// The value as the store must hold it: encrypted if its kind is.
     pub fn to_stored(&self, key: &[u8], value: Bytes) -> Bytes {
-        match is_encrypted(key) {
-            true => self.0.primary().encrypt(key, &value),
-            false => value,
+        if is_encrypted(key) {
+            self.0.primary().encrypt(key, &value)
+        } else {
+            value
         }
     }
 }

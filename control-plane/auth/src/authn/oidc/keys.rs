@@ -155,11 +155,12 @@ impl IssuerKeys {
         let set: KeySet = self.client.get_json(&jwks_uri).await?;
         let mut keys = self.keys.write();
         *keys = set.keys.iter().filter_map(Jwk::parse).collect();
-        match keys.is_empty() {
-            true => Err(CallError::Response(format!(
+        if keys.is_empty() {
+            Err(CallError::Response(format!(
                 "{jwks_uri} has no RSA or EC signing key"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 }

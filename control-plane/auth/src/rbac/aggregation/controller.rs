@@ -43,9 +43,10 @@ pub async fn aggregate_cluster_roles(
             }
             () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
         }
-        retry = match aggregate(&client, &*reader).await {
-            true => None,
-            false => Some(retry.map_or(FIRST_RETRY, |last| LAST_RETRY.min(last * 2))),
+        retry = if aggregate(&client, &*reader).await {
+            None
+        } else {
+            Some(retry.map_or(FIRST_RETRY, |last| LAST_RETRY.min(last * 2)))
         };
     }
 }

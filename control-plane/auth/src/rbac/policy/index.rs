@@ -94,15 +94,17 @@ struct StoredSubject {
 
 impl Index {
     pub(super) fn apply(&mut self, kind: ObjectKind, changed: &ChangedObjects) {
-        let deleted = match changed.is_full_list {
-            true => self.missing_from(kind, &changed.objects),
-            false => Vec::new(),
+        let deleted = if changed.is_full_list {
+            self.missing_from(kind, &changed.objects)
+        } else {
+            Vec::new()
         };
         for object in deleted.iter().chain(&changed.objects) {
             let namespace = &object.namespace;
-            let scope = match namespace.is_empty() {
-                true => &mut self.cluster,
-                false => self.namespaces.entry(namespace.clone()).or_default(),
+            let scope = if namespace.is_empty() {
+                &mut self.cluster
+            } else {
+                self.namespaces.entry(namespace.clone()).or_default()
             };
             match kind {
                 ObjectKind::ClusterRole | ObjectKind::Role => scope.set_role(object),
@@ -294,13 +296,14 @@ impl fmt::Display for Grant {
             subjects,
             ..
         } = &*self.binding;
-        match namespace.is_empty() {
-            true => write!(f, "ClusterRoleBinding {}", go_quote(name))?,
-            false => write!(
+        if namespace.is_empty() {
+            write!(f, "ClusterRoleBinding {}", go_quote(name))?
+        } else {
+            write!(
                 f,
                 "RoleBinding {}",
                 go_quote(&format!("{name}/{namespace}"))
-            )?,
+            )?
         }
         write!(f, " of {} {} to ", role.kind, go_quote(&role.name))?;
         let Subject { kind, name } = &subjects[self.subject];

@@ -202,12 +202,13 @@ fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View
             _ => Step::Wait(Some(waiting(&view.pods))),
         };
     }
-    match is_manual {
-        true => failed(format!(
+    if is_manual {
+        failed(format!(
             "no volume plugin matched name: {}",
             class.provisioner
-        )),
-        false => Step::Provision(class.provisioner.clone()),
+        ))
+    } else {
+        Step::Provision(class.provisioner.clone())
     }
 }
 

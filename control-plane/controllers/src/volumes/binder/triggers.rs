@@ -41,9 +41,12 @@ pub(super) fn watch(context: &Context, queue: &Queue, last_events: &LastEvents) 
         let key = storage::claim_key(volume);
         key.iter().map(ToString::to_string).collect()
     });
-    volumes.add_index(FREE, |volume| match is_free(volume) {
-        true => vec![storage::volume_class(volume).to_owned()],
-        false => Vec::new(),
+    volumes.add_index(FREE, |volume| {
+        if is_free(volume) {
+            vec![storage::volume_class(volume).to_owned()]
+        } else {
+            Vec::new()
+        }
     });
     on_claims(&claims, &volumes, queue);
     on_volumes(&claims, &volumes, queue);

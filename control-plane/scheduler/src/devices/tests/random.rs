@@ -95,11 +95,10 @@ async fn history(steps: Vec<Step>) {
     let mut world = leader(Arc::default());
     for at in 0..9 {
         let amount = 1 + at % 2;
-        let request = match at < 6 {
-            true => json!({"count": amount}),
-            false => {
-                json!({"deviceClassName": "nic", "capacity": {"requests": {"c": amount.to_string()}}})
-            }
+        let request = if at < 6 {
+            json!({"count": amount})
+        } else {
+            json!({"deviceClassName": "nic", "capacity": {"requests": {"c": amount.to_string()}}})
         };
         world.claim(
             &format!("c{at}"),

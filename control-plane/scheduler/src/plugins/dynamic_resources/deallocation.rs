@@ -88,9 +88,10 @@ fn given_up(claim: &ResourceClaim, pod: &PodInfo) -> Option<ResourceClaim> {
     others.retain(|consumer| consumer.uid != pod.uid);
     let mut changed = claim.clone();
     let status = changed.status.as_mut()?;
-    match others.is_empty() {
-        true => *status = Default::default(),
-        false => status.reserved_for = Some(others),
+    if others.is_empty() {
+        *status = Default::default();
+    } else {
+        status.reserved_for = Some(others);
     }
     Some(changed)
 }

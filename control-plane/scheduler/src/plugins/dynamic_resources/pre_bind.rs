@@ -119,9 +119,10 @@ fn is_unchanged(before: &ResourceClaim, now: &ResourceClaim) -> Result<(), PreBi
     if now.metadata.uid != before.metadata.uid || now.metadata.deletion_timestamp.is_some() {
         return changed("deleted");
     }
-    match allocation(now) == allocation(before) {
-        true => Ok(()),
-        false => changed("deallocated elsewhere"),
+    if allocation(now) == allocation(before) {
+        Ok(())
+    } else {
+        changed("deallocated elsewhere")
     }
 }
 

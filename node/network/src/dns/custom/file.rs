@@ -132,9 +132,10 @@ impl ZoneFile {
         }
         let mut answers = self.of_type(&owner, kind);
         answers.iter_mut().for_each(|r| r.name = name.clone());
-        Some(match answers.is_empty() {
-            true => negative(ResponseCode::NoError),
-            false => Outcome::records(answers),
+        Some(if answers.is_empty() {
+            negative(ResponseCode::NoError)
+        } else {
+            Outcome::records(answers)
         })
     }
 }

@@ -32,9 +32,10 @@ fn addresses(word: &str, context: &mut Context<'_>) -> Result<Vec<SocketAddr>, C
         Ok(address) => vec![address],
         Err(_) => nameservers(context.file(word).unwrap_or_default()).collect(),
     };
-    match found.is_empty() {
-        true => Err(ConfigError::Resolver(word.to_owned())),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(ConfigError::Resolver(word.to_owned()))
+    } else {
+        Ok(found)
     }
 }
 

@@ -46,9 +46,10 @@ fn find(custom: &Custom, asked: &str, kind: RecordType) -> String {
             format!("{:?}{}", answer.code, data.chain(more).collect::<String>())
         }
     };
-    match rewritten == asked {
-        true => outcome,
-        false => format!("{rewritten} {outcome}"),
+    if rewritten == asked {
+        outcome
+    } else {
+        format!("{rewritten} {outcome}")
     }
 }
 
@@ -236,9 +237,10 @@ fn print(directives: &[Directive]) -> String {
             .words()
             .map(|w| ["\"", &w.replace('"', "\\\""), "\" "].concat());
         let words: String = words.collect();
-        match directive.block.is_empty() {
-            true => words + "# nothing {\n",
-            false => [&words, "{ ", &print(&directive.block), "}\n"].concat(),
+        if directive.block.is_empty() {
+            words + "# nothing {\n"
+        } else {
+            [&words, "{ ", &print(&directive.block), "}\n"].concat()
         }
     };
     directives.iter().map(one).collect()

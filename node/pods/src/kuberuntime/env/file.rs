@@ -68,9 +68,10 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     let file = File::open(format!("/proc/self/fd/{number}"))?;
     file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    match bytes.len() as u64 > MAX_BYTES {
-        true => Err(io::Error::other("larger than 1 MiB")),
-        false => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    if bytes.len() as u64 > MAX_BYTES {
+        Err(io::Error::other("larger than 1 MiB"))
+    } else {
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 
@@ -86,12 +87,11 @@ fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
         if name.is_empty() || name.ends_with(BLANKS) {
             return Err((number, "a name must stand directly before '='"));
         }
-        let value = match rest.starts_with(BLANKS) {
+        let value = if rest.starts_with(BLANKS) {
             // So it is for a shell.
-            true => String::new(),
-            false => {
-                quoted(rest, lines.by_ref().map(|(line, _)| line)).map_err(|why| (number, why))?
-            }
+            String::new()
+        } else {
+            quoted(rest, lines.by_ref().map(|(line, _)| line)).map_err(|why| (number, why))?
         };
         if name == key {
             return Ok(value);
@@ -114,9 +114,10 @@ fn quoted<'a>(
             continue;
         };
         let after = after.trim_start_matches(BLANKS);
-        return match after.is_empty() || after.starts_with('#') {
-            true => Ok(value + last),
-            false => Err("unexpected content after closing quote"),
+        return if after.is_empty() || after.starts_with('#') {
+            Ok(value + last)
+        } else {
+            Err("unexpected content after closing quote")
         };
     }
     Err("unclosed single quote")

@@ -103,9 +103,10 @@ impl Worker {
         let name = container.name.clone();
         self.deps.allocations.update(spec::uid(pod), |a| {
             let (key, inherited) = (inherited_key(&name), pod_level(pod));
-            match a.actuated.get(POD_LEVEL) == Some(&inherited) {
-                true => a.actuated.remove(&key),
-                false => a.actuated.insert(key, inherited),
+            if a.actuated.get(POD_LEVEL) == Some(&inherited) {
+                a.actuated.remove(&key)
+            } else {
+                a.actuated.insert(key, inherited)
             };
             a.unconfirmed.remove(&name);
             a.actuated.insert(name, own);

@@ -117,9 +117,12 @@ impl Claims {
     /// The cluster deallocates the claim of a force-deleted pod while that still runs here. Its devices are not free yet.
     pub(super) fn check(&self, new: &Claim) -> Result<(), ClaimError> {
         for Entry { claim: old, .. } in self.0.values() {
-            let conflicts = |(id, is_exclusive): &(&String, &bool)| match old.uid == new.uid {
-                true => old.allocated != new.allocated,
-                false => **is_exclusive && new.allocated.get(*id) == Some(&true),
+            let conflicts = |(id, is_exclusive): &(&String, &bool)| {
+                if old.uid == new.uid {
+                    old.allocated != new.allocated
+                } else {
+                    **is_exclusive && new.allocated.get(*id) == Some(&true)
+                }
             };
             if let Some((device, _)) = old.allocated.iter().find(conflicts) {
                 return Err(ClaimError::InUse {

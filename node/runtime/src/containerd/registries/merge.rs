@@ -78,12 +78,13 @@ fn write_host(own: &str, external: Option<&Path>, output: &Path) -> io::Result<(
     }
     let Some(external) = external else {
         // containerd reads certificates in Docker's layout only from a folder without the file.
-        return match others
+        return if others
             .keys()
             .any(|name| name.ends_with(".crt") || name.ends_with(".cert"))
         {
-            true => Ok(atomic_file::remove(&file)?),
-            false => write_if_changed(&file, own),
+            Ok(atomic_file::remove(&file)?)
+        } else {
+            write_if_changed(&file, own)
         };
     };
     let merged = join(&std::fs::read_to_string(&external)?, own);

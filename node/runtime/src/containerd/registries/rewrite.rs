@@ -81,9 +81,10 @@ impl Rewriter {
 fn compile((pattern, replacement): (&String, &String)) -> Result<(Regex, String), RewriteError> {
     let regex = Regex::new(pattern).map_err(|_| RewriteError::Pattern(pattern.clone()))?;
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._/${}".contains(c);
-    match replacement.chars().all(is_allowed) {
-        true => Ok((regex, replacement.clone())),
-        false => Err(RewriteError::Replacement(replacement.clone())),
+    if replacement.chars().all(is_allowed) {
+        Ok((regex, replacement.clone()))
+    } else {
+        Err(RewriteError::Replacement(replacement.clone()))
     }
 }
 

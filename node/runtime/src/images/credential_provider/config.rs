@@ -72,12 +72,13 @@ pub(in crate::images) fn load(path: &Path, bin_dir: &Path) -> Result<Vec<Provide
     for path in files(path) {
         add(&path, bin_dir, &mut providers).map_err(|cause| ConfigError { path, cause })?;
     }
-    match providers.is_empty() {
-        false => Ok(providers),
-        true => Err(ConfigError {
+    if providers.is_empty() {
+        Err(ConfigError {
             path: path.into(),
             cause: Cause::Empty,
-        }),
+        })
+    } else {
+        Ok(providers)
     }
 }
 

@@ -81,9 +81,10 @@ impl Backup {
 
     pub(super) async fn own_snapshots(&self, owner: &str) -> Result<Vec<SnapshotName>, Error> {
         let all = self.archive.snapshots().await?;
-        match all.iter().all(|name| name.owner == owner) {
-            true => Ok(all),
-            false => Err(Error::OtherCluster(self.archive.to_string())),
+        if all.iter().all(|name| name.owner == owner) {
+            Ok(all)
+        } else {
+            Err(Error::OtherCluster(self.archive.to_string()))
         }
     }
 

@@ -103,9 +103,10 @@ impl Resource {
     }
 
     fn below(&self, root: &str, namespace: &str) -> String {
-        match self.namespaced && !namespace.is_empty() {
-            true => format!("{root}/namespaces/{namespace}/{}", self.plural),
-            false => format!("{root}/{}", self.plural),
+        if self.namespaced && !namespace.is_empty() {
+            format!("{root}/namespaces/{namespace}/{}", self.plural)
+        } else {
+            format!("{root}/{}", self.plural)
         }
     }
 
@@ -201,9 +202,10 @@ impl Fixture {
 }
 
 async fn create(api: &Api, resource: &Resource) -> Result<((String, String), String)> {
-    let namespaces = match resource.namespaced {
-        true => &NAMESPACES[..],
-        false => &[""],
+    let namespaces = if resource.namespaced {
+        &NAMESPACES[..]
+    } else {
+        &[""]
     };
     let mut name = String::new();
     for namespace in namespaces {

@@ -85,9 +85,10 @@ pub async fn one_permission_opens_one_route(
     let mut questions = Vec::new();
     for resource in resources {
         let name = fixture.name(resource);
-        let namespaces = match resource.namespaced {
-            true => &["", NAMESPACES[0], NAMESPACES[1]][..],
-            false => &[""],
+        let namespaces = if resource.namespaced {
+            &["", NAMESPACES[0], NAMESPACES[1]][..]
+        } else {
+            &[""]
         };
         for namespace in namespaces {
             let forms = forms(resource, namespace, name);

@@ -162,12 +162,13 @@ fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<(
             .filter(|row| Some(row[2]) != pause)
             .map(|row| row[0])
             .collect();
-        match names.is_empty() {
-            true => Ok("none".into()),
-            false => ctr(
+        if names.is_empty() {
+            Ok("none".into())
+        } else {
+            ctr(
                 cluster,
                 &format!("images remove --sync {}", names.join(" ")),
-            ),
+            )
         }
     };
     until("only the pause image is left", remove, |left| {

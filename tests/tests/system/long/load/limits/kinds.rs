@@ -314,9 +314,10 @@ async fn idle(client: &Client) -> Result<()> {
 async fn too_large(client: &Client, announced: bool) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let (piece, pieces) = ("x".repeat(PIECE), 20);
-    let length = match announced {
-        true => format!("content-length: {}", PIECE * pieces),
-        false => "transfer-encoding: chunked".into(),
+    let length = if announced {
+        format!("content-length: {}", PIECE * pieces)
+    } else {
+        "transfer-encoding: chunked".into()
     };
     let mut stream = client.connect("http/1.1").await?;
     let head = format!(
@@ -324,12 +325,11 @@ async fn too_large(client: &Client, announced: bool) -> Result<()> {
     );
     stream.write_all(head.as_bytes()).await?;
     for _ in 0..pieces {
-        match announced {
-            true => stream.write_all(piece.as_bytes()).await?,
-            false => {
-                let chunk = format!("{PIECE:x}\r\n{piece}\r\n");
-                stream.write_all(chunk.as_bytes()).await?;
-            }
+        if announced {
+            stream.write_all(piece.as_bytes()).await?
+        } else {
+            let chunk = format!("{PIECE:x}\r\n{piece}\r\n");
+            stream.write_all(chunk.as_bytes()).await?;
         }
     }
     let mut response = vec![0; 2048];
