@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use free_port::free_port;
+use testbed_core::free_port;
 
 use crate::command::run;
 use crate::hosts::Host;
@@ -351,7 +351,8 @@ pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
 
 /// The binary of one of [`RELEASES`], unpacked; none, and the test counts as skipped, without the outside data.
 pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
-    let Some(packed) = skip::outside_data(&format!("released/{commit}/xebec.xz")) else {
+    let Some(packed) = testbed_core::skip::outside_data(&format!("released/{commit}/xebec.xz"))
+    else {
         return Ok(None);
     };
     crate::debug_text::allow();

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use free_port::free_port;
+use testbed_core::free_port;
 
 use crate::cluster::binary;
 use crate::command::{Output, cache, run};

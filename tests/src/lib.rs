@@ -30,7 +30,6 @@ pub use cluster::{
 pub use command::{Output, cache, containerd_1_7, contains, from_conda, run};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5, python_clients};
 pub use firewall::{Ufw, firewall_commands};
-pub use free_port::free_port;
 pub use hosts::{Host, Network};
 pub use identity_provider::IdentityProvider;
 pub use kubectl::{Kubectl, kubectls};
@@ -41,6 +40,7 @@ pub use pages::{
 pub use process::Process;
 pub use sandbox::ensure_root_in_sandbox;
 pub use store_cluster::{StoreCluster, StoreMember};
+pub use testbed_core::free_port;
 pub use wait::{eventually, eventually_async};
 pub use web::{WEB, across_nodes};
 pub use websocket::{messages_of, over_websocket, websocket_messages};

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use free_port::free_port;
+use testbed_core::free_port;
 
 use crate::command::run;
 use crate::etcd::{Etcdctl, Program};

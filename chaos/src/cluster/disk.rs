@@ -83,12 +83,12 @@ pub fn restore_power(member: &Member) -> Result<()> {
 /// Takes all that is free now. A disk that another fault has filled stays as it is.
 pub fn fill(member: &Member, resource: Resource) {
     let _ = match resource {
-        Resource::Bytes => fill_disk::bytes(&mount_point(member)),
-        Resource::Inodes => fill_disk::inodes(&mount_point(member)),
+        Resource::Bytes => testbed_core::fill_disk::bytes(&mount_point(member)),
+        Resource::Inodes => testbed_core::fill_disk::inodes(&mount_point(member)),
     };
 }
 
 /// Gives back what [`fill`] took; true if there was something.
 pub fn empty(member: &Member) -> bool {
-    fill_disk::undo(&mount_point(member)).is_ok()
+    testbed_core::fill_disk::undo(&mount_point(member)).is_ok()
 }

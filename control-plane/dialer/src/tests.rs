@@ -93,7 +93,7 @@ async fn an_address_that_the_node_forbids_is_dialed_directly() {
 #[tokio::test]
 async fn a_request_waits_for_the_tunnel_that_comes() {
     let dialer = Arc::new(dialer());
-    let nobody = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
+    let nobody = SocketAddr::from(([127, 0, 0, 1], testbed_core::free_port().expect("a port")));
     let (asking, asked) = (dialer.clone(), target("a", nobody));
     let waiting = tokio::spawn(async move { asking.connect(&asked).await });
     tokio::task::yield_now().await;

@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn binding_and_unmounting_may_come_twice() {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return;
         }
         let directory = tempfile::tempdir().expect("a directory");
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn no_unmount_reaches_the_hosts_disks() {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return;
         }
         let scripts = [

@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn what_is_mounted_keeps_its_data() {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return;
         }
         let directory = tempfile::tempdir().expect("a directory");

@@ -84,7 +84,7 @@ pub fn missing(programs: &[&str]) -> Option<String> {
     programs
         .iter()
         .find(|program| node_io::find_program(program).is_none())
-        .map(skip::missing_tool)
+        .map(testbed_core::skip::missing_tool)
 }
 
 /// A thread in a network namespace of its own.

@@ -16,7 +16,7 @@ impl Disk {
         let tools = ["losetup", "blkid", "mkfs.ext4"].map(find_program);
         let may = nix::unistd::geteuid().is_root() && Path::new("/dev/loop-control").exists();
         if !may || tools.iter().any(Option::is_none) {
-            skip::because("it needs root, loop devices, blkid and mkfs.ext4");
+            testbed_core::skip::because("it needs root, loop devices, blkid and mkfs.ext4");
             return None;
         }
         let directory = tempfile::tempdir().expect("a directory");

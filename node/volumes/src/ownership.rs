@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn a_volume_that_is_given_is_not_walked_again() {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return;
         }
         let volume = tempfile::tempdir().expect("a directory");

@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn subpaths_stay_in_their_volume_and_can_be_mounted_again() {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

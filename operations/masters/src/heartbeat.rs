@@ -270,7 +270,7 @@ mod tests {
         let hanging = hangs.local_addr().unwrap();
         // Closed at once, as a server does that is spoken to in no TLS.
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-        let gone = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
+        let gone = SocketAddr::from(([127, 0, 0, 1], testbed_core::free_port().expect("a port")));
         let mut heartbeats = Heartbeats::default();
         heartbeats.put(b"/xebec/masters/a", here.to_string().as_bytes());
         heartbeats.put(b"/xebec/masters/b", gone.to_string().as_bytes());

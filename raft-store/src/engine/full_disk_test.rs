@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use fill_disk::SmallDisk;
+use testbed_core::fill_disk::{self, SmallDisk};
 
 use super::Engine;
 use crate::disk::{FOR_STATE, WriteError};

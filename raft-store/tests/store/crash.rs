@@ -351,7 +351,7 @@ fn a_member_that_dies_while_it_waits_for_space_loses_nothing() {
     if let Ok(spec) = std::env::var(CHILD) {
         return runtime.block_on(child(&spec));
     }
-    let disk = fill_disk::SmallDisk::mount(60 << 20).unwrap();
+    let disk = testbed_core::fill_disk::SmallDisk::mount(60 << 20).unwrap();
     let path = disk.path().join("data");
     let spec = format!("full:{}", path.display());
     let test = "a_member_that_dies_while_it_waits_for_space_loses_nothing";

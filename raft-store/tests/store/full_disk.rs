@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use fill_disk::SmallDisk;
 use raft_store::*;
+use testbed_core::fill_disk::{self, SmallDisk};
 
 use crate::harness::*;
 

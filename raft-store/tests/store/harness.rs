@@ -171,7 +171,7 @@ pub struct Cluster {
 }
 
 pub fn free_url() -> String {
-    format!("http://127.0.0.1:{}", free_port::free_port().unwrap())
+    format!("http://127.0.0.1:{}", testbed_core::free_port().unwrap())
 }
 
 impl Cluster {

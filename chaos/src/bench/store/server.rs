@@ -162,7 +162,7 @@ impl Start {
 
 /// Ports of loopback that nobody listens on, each another.
 pub fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    (0..count).map(|_| free_port::free_port()).collect()
+    (0..count).map(|_| testbed_core::free_port()).collect()
 }
 
 impl Server {

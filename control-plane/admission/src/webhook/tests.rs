@@ -181,7 +181,7 @@ async fn errors_name_their_cause() {
         none,
         "webhook configuration must have either service or URL"
     );
-    let address = format!("127.0.0.1:{}", free_port::free_port().expect("a port"));
+    let address = format!("127.0.0.1:{}", testbed_core::free_port().expect("a port"));
     let config = json!({"url": format!("https://{address}/x")});
     let status_error = post(&servers(), &config)
         .await

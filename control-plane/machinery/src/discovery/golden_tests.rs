@@ -6,7 +6,7 @@ use super::*;
 
 /// Golden discovery documents, or `None` where the directory is absent.
 fn golden(file: &str) -> Option<Value> {
-    let folder = skip::outside_data("kubernetes/discovery")?;
+    let folder = testbed_core::skip::outside_data("kubernetes/discovery")?;
     let text = std::fs::read(folder.join(file)).ok()?;
     Some(serde_json::from_slice(&text).expect("golden files are JSON"))
 }

@@ -9,7 +9,7 @@ fn document(path: &str) -> Value {
 }
 
 fn golden(path: &str) -> Option<Value> {
-    let folder = skip::outside_data("kubernetes/openapi-v3")?;
+    let folder = testbed_core::skip::outside_data("kubernetes/openapi-v3")?;
     let file = folder.join(format!("{}_openapi.json", path.replace('/', "__")));
     let text = std::fs::read(file).ok()?;
     Some(serde_json::from_slice(&text).expect("golden data is JSON"))

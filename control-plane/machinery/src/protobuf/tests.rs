@@ -20,7 +20,7 @@ const SKIPPED: [&str; 3] = [
 
 /// Name, JSON and protobuf of every object; none where the files are not at hand.
 fn golden_objects() -> Vec<(String, Vec<u8>, Vec<u8>)> {
-    let folder = skip::outside_data("kubernetes/wire");
+    let folder = testbed_core::skip::outside_data("kubernetes/wire");
     let paths = folder
         .into_iter()
         .flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));

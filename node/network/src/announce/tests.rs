@@ -172,7 +172,7 @@ fn put_endpoints(services: &ServiceCache, node: &str) {
 #[test]
 fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
     if let Some(reason) = missing(&["ip"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");
@@ -211,7 +211,7 @@ fn a_pool_address_moves_when_its_holder_is_cut_off_or_ends() {
 #[test]
 fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
     if let Some(reason) = missing(&["ip"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     let _running = [0, 1].map(|node| announce(&nodes[node], NAMES[node], &services));
@@ -231,7 +231,7 @@ fn with_the_policy_local_a_pool_address_follows_the_endpoint() {
 #[test]
 fn a_virtual_ip_is_announced_is_no_source_and_expires() {
     if let Some(reason) = missing(&["ip"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let (client, nodes) = lan();
     for (text, peer) in ADDRESSES.into_iter().zip(["192.0.2.20", "2001:db8::20"]) {
@@ -296,7 +296,7 @@ fn conflicts_are_reported(node: usize) {
 #[test]
 fn an_address_of_another_host_is_taken_only_once_it_is_free() {
     if let Some(reason) = missing(&["ip"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     for address in ADDRESSES {
@@ -327,7 +327,7 @@ fn an_address_of_another_host_is_taken_only_once_it_is_free() {
 #[test]
 fn a_link_that_drops_advertisements_is_named_and_has_one_holder() {
     if let Some(reason) = missing(&["ip", "nft"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     client.sh("nft 'table bridge t { chain c { type filter hook forward priority 0; ether type 0x88b5 drop; }; }'");
@@ -377,7 +377,7 @@ fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache
 #[test]
 fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts() {
     if let Some(reason) = missing(&["ip", "nft"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");
@@ -418,7 +418,7 @@ fn a_pool_address_stays_while_broadcasts_are_lost_and_while_its_agent_restarts()
 #[test]
 fn a_host_that_gets_the_address_later_is_noticed_by_its_requests() {
     if let Some(reason) = missing(&["ip"]) {
-        return skip::because(reason);
+        return testbed_core::skip::because(reason);
     }
     let ((client, nodes), services) = (lan(), Arc::new(ServiceCache::empty()));
     put_service(&services, "Cluster");

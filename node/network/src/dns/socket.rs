@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn a_port_that_is_taken_is_replaced() {
         if let Some(why) = missing(&["ip"]) {
-            skip::because(why);
+            testbed_core::skip::because(why);
             return;
         }
         Namespace::new().run(bind_beside_another_program);

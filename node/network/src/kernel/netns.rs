@@ -154,7 +154,7 @@ mod tests {
     /// Runs a test with a `/run` of its own, which no other process sees.
     fn with_run(propagation: MsFlags, test: fn()) {
         if let Some(why) = missing(&["ip"]) {
-            skip::because(why);
+            testbed_core::skip::because(why);
             return;
         }
         let alone = std::thread::spawn(move || {

@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn only_the_changes_that_pods_make_wait_longer() {
         if let Some(reason) = testbed::missing(&["ip"]) {
-            return skip::because(&reason);
+            return testbed_core::skip::because(&reason);
         }
         let node = Namespace::new();
         let pod = "ip link add veth0123abcd up type veth peer name veth4567abcd && ip link set veth4567abcd up";

@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn transactions_are_counted_also_when_notifications_are_lost() {
         if let Some(reason) = missing(&["nft", "ip"]) {
-            skip::because(reason);
+            testbed_core::skip::because(reason);
             return;
         }
         Namespace::new().block_on(|| async {

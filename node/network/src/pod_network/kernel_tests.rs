@@ -51,7 +51,7 @@ fn source(from: &Namespace, to: &Namespace, address: &'static str) -> String {
 #[test]
 fn ipv6_is_routed_between_pods_and_masqueraded_outside() {
     if let Some(reason) = testbed::missing(&["ip", "nft", "ip6tables"]) {
-        return skip::because(&reason);
+        return testbed_core::skip::because(&reason);
     }
     let dir = tempfile::tempdir().expect("a directory");
     let (node, outside) = node(dir.path());

@@ -32,7 +32,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(40);
 
 fn can_run() -> bool {
-    missing(&["nft", "ip"]).map(skip::because).is_none()
+    missing(&["nft", "ip"])
+        .map(testbed_core::skip::because)
+        .is_none()
 }
 
 /// The addresses of a host on the bridge of a node; the gateway is host 1.

@@ -127,7 +127,7 @@ fn each_mode(bridge_netfilter: bool, test: impl Fn(&Testbed)) {
         (ProxyMode::Iptables, "iptables"),
     ] {
         match missing(&["nft", "ip", program]) {
-            Some(reason) => skip::because(format!("{mode:?}: {reason}")),
+            Some(reason) => testbed_core::skip::because(format!("{mode:?}: {reason}")),
             None => test(&Testbed::new(mode, bridge_netfilter)),
         }
     }

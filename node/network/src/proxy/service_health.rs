@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn ports_follow_the_services() {
         if let Some(why) = missing(&["ip"]) {
-            skip::because(why);
+            testbed_core::skip::because(why);
             return;
         }
         Namespace::new().block_on(open_move_and_close);
@@ -175,7 +175,7 @@ mod tests {
     async fn open_move_and_close() {
         let mut checks = HealthChecks::new(Health::new(), Arc::new(NoAgent));
         let (port, key) = (
-            free_port::free_port().expect("a port"),
+            testbed_core::free_port().expect("a port"),
             ("ns".to_owned(), "web".to_owned()),
         );
         let desired = |endpoints| BTreeMap::from([(key.clone(), HealthCheck { port, endpoints })]);

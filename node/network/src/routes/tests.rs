@@ -51,7 +51,7 @@ fn a_node_that_lost_its_network_is_forgotten() {
 #[test]
 fn the_kernel_follows_nodes_and_links() {
     if let Some(reason) = missing(&["ip", "bridge", "nft"]) {
-        skip::because(reason);
+        testbed_core::skip::because(reason);
         return;
     }
     let (node, other) = (Namespace::new(), Namespace::new());

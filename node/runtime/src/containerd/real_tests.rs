@@ -482,7 +482,7 @@ impl Drop for Cleanup {
 fn on_a_node<F: Future<Output = ()> + 'static>(test: fn(PathBuf) -> F) {
     let needed = ["containerd", "runc", "ctr", "nft", "ip", "busybox"];
     if let Some(reason) = missing(&needed) {
-        skip::because(reason);
+        testbed_core::skip::because(reason);
         return;
     }
     let dir = tempfile::tempdir().expect("temporary directory");
@@ -505,7 +505,7 @@ fn containers_that_containerd_cannot_load_block_nothing() {
 #[test]
 fn the_disk_decides_the_snapshotter() {
     if let Some(reason) = missing(&["mount"]) {
-        skip::because(reason);
+        testbed_core::skip::because(reason);
         return;
     }
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -196,7 +196,7 @@ mod tests {
     async fn nothing_else_is_connected() {
         let other = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let other = other.local_addr().expect("address").to_string();
-        let pod = SocketAddr::from(([127, 0, 0, 1], free_port::free_port().expect("a port")));
+        let pod = SocketAddr::from(([127, 0, 0, 1], testbed_core::free_port().expect("a port")));
         let mut master = master(pod).await;
         for (to, code, reason) in [
             (other.as_str(), 403, "belongs to no pod of the node"),

@@ -139,7 +139,7 @@ impl Fixture {
     /// None if the test cannot mount anything.
     fn new() -> Option<Fixture> {
         if !nix::unistd::geteuid().is_root() {
-            skip::because("it must run as root");
+            testbed_core::skip::because("it must run as root");
             return None;
         }
         let directory = tempfile::tempdir().expect("a directory");

@@ -293,7 +293,7 @@ mod tests {
         let image = directory.path().join("image");
         for kind in &KINDS {
             if find_program(kind.make.0).is_none() {
-                skip::because(skip::missing_tool(kind.make.0));
+                testbed_core::skip::because(testbed_core::skip::missing_tool(kind.make.0));
                 continue;
             }
             let file = File::create(&image).expect("a file");

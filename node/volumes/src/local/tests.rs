@@ -22,7 +22,7 @@ fn missing() -> Option<String> {
     }
     let needed = ["losetup", "mkfs.ext4", "resize2fs", "unshare"];
     let absent = needed.iter().find(|name| find_program(name).is_none());
-    let absent = absent.map(skip::missing_tool);
+    let absent = absent.map(testbed_core::skip::missing_tool);
     absent.or_else(|| (!Path::new("/dev/loop-control").exists()).then(|| "no loop devices".into()))
 }
 
@@ -35,7 +35,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Option<Fixture> {
         if let Some(why) = missing() {
-            skip::because(why);
+            testbed_core::skip::because(why);
             return None;
         }
         Some(Fixture::on(std::env::temp_dir().as_path()))
@@ -223,7 +223,7 @@ async fn a_volume_grows_in_use_or_with_its_next_pod() {
     };
     for (name, mib) in [("ext4", 32), ("xfs", 320)] {
         if find_program(&format!("mkfs.{name}")).is_none() {
-            skip::because(skip::missing_tool(format!("mkfs.{name}")));
+            testbed_core::skip::because(testbed_core::skip::missing_tool(format!("mkfs.{name}")));
             continue;
         }
         let volume = volume(name, mounted());

@@ -9,7 +9,7 @@ use tests::{binary, cache, etcd_3_5, example_images, kubectls, repository, run};
 fn an_upstream_cluster_goes_on() -> Result<()> {
     let upstream = cache().context("no home directory")?.join("kubernetes/bin");
     if !upstream.exists() {
-        skip::because("kube-apiserver is not installed");
+        testbed_core::skip::because("kube-apiserver is not installed");
         return Ok(());
     }
     let links = tempfile::tempdir()?;

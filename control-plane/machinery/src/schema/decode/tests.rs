@@ -214,7 +214,7 @@ fn texts_that_do_not_parse_speak_as_upstream() {
 /// Upstream's own encoding of every type must come back as it is.
 #[test]
 fn golden_objects_are_unchanged() {
-    let Some(folder) = skip::outside_data("kubernetes/wire") else {
+    let Some(folder) = testbed_core::skip::outside_data("kubernetes/wire") else {
         return;
     };
     let entries = std::fs::read_dir(folder).expect("a folder");

@@ -200,7 +200,7 @@ async fn chains_and_large_answers_pass_through_resolvers() {
 #[tokio::test]
 async fn ipv6_is_served_and_named() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return skip::because("the machine has no IPv6 on loopback".to_owned());
+        return testbed_core::skip::because("the machine has no IPv6 on loopback".to_owned());
     }
     let web = json!({"clusterIP": "fd43::5", "clusterIPs": ["fd43::5", "10.43.0.5"]});
     let client = start(Ipv6Addr::LOCALHOST.into(), &[("web", web)], "");

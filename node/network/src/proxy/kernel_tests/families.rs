@@ -50,7 +50,7 @@ fn each_mode(test: impl Fn(&mut DualStack)) {
         (ProxyMode::Iptables, "ip6tables"),
     ] {
         match missing(&["nft", "ip", program]) {
-            Some(reason) => skip::because(format!("{mode:?}: {reason}")),
+            Some(reason) => testbed_core::skip::because(format!("{mode:?}: {reason}")),
             None => test(&mut DualStack::new(mode)),
         }
     }
@@ -341,7 +341,7 @@ fn turned_off_it_keeps_host_ports_alone() {
 #[test]
 fn changes_add_up_to_the_whole_table() {
     if let Some(reason) = missing(&["nft", "ip"]) {
-        skip::because(reason);
+        testbed_core::skip::because(reason);
         return;
     }
     let mut node = DualStack::new(ProxyMode::Nftables);

@@ -170,7 +170,7 @@ fn is_healthy(agent: &Agent) {
 
 fn testbed(mode: ProxyMode) -> Option<(Testbed, Agent)> {
     if let Some(reason) = missing(&["nft", "ip", "bridge", "iptables"]) {
-        skip::because(reason);
+        testbed_core::skip::because(reason);
         return None;
     }
     let testbed = Testbed::new(mode, false);

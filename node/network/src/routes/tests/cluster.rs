@@ -71,7 +71,7 @@ impl Cluster {
     /// None, loudly, where it cannot run.
     pub(super) fn new(backend: Backend, pod_cidrs: &'static [&'static str]) -> Option<Cluster> {
         if let Some(reason) = missing(&["ip", "bridge", "nft"]) {
-            skip::because(reason);
+            testbed_core::skip::because(reason);
             return None;
         }
         Some(Cluster {

@@ -324,7 +324,7 @@ fn wireguard_reaches_a_node_behind_nat() {
         return;
     };
     if !has_wireguard() || node_io::find_program("wg").is_none() {
-        skip::because("it needs the kernel module wireguard and the program wg");
+        testbed_core::skip::because("it needs the kernel module wireguard and the program wg");
         return;
     }
     let (routers, mut nodes) = behind_nat(&cluster, 1);

@@ -54,11 +54,11 @@ fn write_as_user(path: &Path, mib: u64) -> bool {
 #[tokio::test]
 async fn a_quota_holds_a_directory_to_its_size() {
     if let Some(why) = missing() {
-        return skip::because(why);
+        return testbed_core::skip::because(why);
     }
     let disk = match DiskWithQuotas::new() {
         Ok(disk) => disk,
-        Err(why) => return skip::because(why),
+        Err(why) => return testbed_core::skip::because(why),
     };
     let fixture = Fixture::on(&disk.point);
     for path in [&disk.directory.path().to_path_buf(), &fixture.root()] {

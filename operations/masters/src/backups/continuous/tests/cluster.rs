@@ -51,7 +51,7 @@ pub fn put(key: &str, value: &str, lease: i64) -> RequestOp {
 impl Cluster {
     pub async fn start(size: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let url = || format!("http://127.0.0.1:{}", free_port::free_port().unwrap());
+        let url = || format!("http://127.0.0.1:{}", testbed_core::free_port().unwrap());
         let members: Vec<_> = (0..size).map(|at| (at.to_string(), url())).collect();
         let stores = members.iter().map(|(name, url)| {
             Store::open(Config {
