@@ -78,7 +78,7 @@ impl<'e> Planner<'e> {
                 optional,
             } => {
                 let operand = self.boxed(operand)?;
-                if optional {
+                if *optional {
                     Node::OptionalSelect(operand, field.as_str().into())
                 } else {
                     Node::Select(operand, field.as_str().into())
