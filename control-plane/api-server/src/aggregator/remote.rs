@@ -251,7 +251,7 @@ impl Transport {
         (location, bundle, is_insecure): &(Location, String, bool),
     ) -> Result<Self, RemoteError> {
         let bundle = STANDARD.decode(bundle).map_err(RemoteError::CaBundle)?;
-        let trust = if is_insecure {
+        let trust = if *is_insecure {
             Trust::SkipVerify
         } else {
             Trust::Bundle(&bundle)
