@@ -64,3 +64,31 @@ fn delete_command(id: &ObjectId) -> String {
         namespace => format!("kubectl delete -n {namespace} {object}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_that_deletes_an_object_is_safe_in_a_shell() {
+        #[rustfmt::skip]
+    let cases = [
+        (["", "Namespace", "", "shop"], "kubectl delete Namespace/shop"),
+        (["apps", "StatefulSet", "shop", "db"], "kubectl delete -n shop StatefulSet.apps/db"),
+        (["g", "Role", "", "a $(b)"], "kubectl delete 'Role.g/a $(b)'"),
+        (["g", "Role", "", "it's"], r"kubectl delete 'Role.g/it'\''s'"),
+    ];
+        for (parts, expected) in cases {
+            let [group, kind, namespace, name] = parts.map(String::from);
+            assert_eq!(
+                delete_command(&ObjectId {
+                    group,
+                    kind,
+                    namespace,
+                    name
+                }),
+                expected
+            );
+        }
+    }
+}

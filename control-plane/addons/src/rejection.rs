@@ -83,3 +83,70 @@ fn collect(value: &Value, is_confidential: bool, values: &mut BTreeSet<String>) 
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_cause_keeps_its_explanation_and_loses_its_value() {
+        for (cause, expected) in [
+            (
+                r#"Invalid value: "s3: cret": must be short"#,
+                "Invalid value: must be short",
+            ),
+            (r#"Duplicate value: {"name":"a"}"#, "Duplicate value"),
+            (
+                r#"Unsupported value: core.Env{Value:"s3cret"}: no"#,
+                "Unsupported value",
+            ),
+            (
+                "Forbidden: may not change\n- s3cret\n+ other",
+                "Forbidden: may not change",
+            ),
+            ("Required value", "Required value"),
+        ] {
+            assert_eq!(without_value(cause), expected);
+        }
+    }
+
+    #[test]
+    fn values_that_may_be_secret_are_redacted_from_a_message() {
+        let status = Status::bad_request("denied: s3cret in web");
+        let (redacted, whole) = ("denied: [redacted] in web", "denied: s3cret in web");
+        for (api_version, field, value, expected) in [
+            ("v1", "stringData", json!({"a": "s3cret"}), redacted),
+            (
+                "v1",
+                "stringData",
+                json!({"a": "s3cr", "b": "s3cret"}),
+                redacted,
+            ),
+            ("v1", "stringData", json!({"too short": "web"}), whole),
+            (
+                "apps/v1",
+                "spec",
+                json!({"env": [{"value": "s3cret"}]}),
+                redacted,
+            ),
+            ("apps/v1", "spec", json!({"image": "s3cret"}), whole),
+            (
+                "networking.k8s.io/v1",
+                "spec",
+                json!({"host": "s3cret"}),
+                whole,
+            ),
+            (
+                "example.com/v1",
+                "spec",
+                json!({"host": "s3cret"}),
+                redacted,
+            ),
+        ] {
+            let object = json!({"apiVersion": api_version, field: value});
+            assert_eq!(describe(&status, &object), expected, "{object}");
+        }
+    }
+}

@@ -97,3 +97,71 @@ impl Removals {
         untouched.count() >= missed.iter().filter(|name| is_there(name)).count()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::folder::Entry;
+    use crate::manifest::Manifest;
+
+    /// Each word is `FILE=OBJECTS`, with a letter for each object. A `~` at the end is a missing last newline, and `!` a broken file.
+    fn folder(text: &str) -> Entries {
+        let entry = |word: &str| {
+            let (name, content) = word.split_once('=').unwrap();
+            let id = |name: char| ObjectId {
+                group: String::new(),
+                kind: "ConfigMap".into(),
+                namespace: String::new(),
+                name: name.into(),
+            };
+            let file = match content {
+                "!" => File::Broken("not YAML".into()),
+                _ => File::Read(Manifest {
+                    objects: Arc::new(content.trim_end_matches('~').chars().map(id).collect()),
+                    ends_with_newline: !content.ends_with('~'),
+                    ..Manifest::default()
+                }),
+            };
+            let stamp = Some((0, content.len() as u64, 0, 0));
+            (
+                name.to_owned(),
+                Entry {
+                    file,
+                    stamp,
+                    directory: None,
+                },
+            )
+        };
+        text.split_whitespace().map(entry).collect()
+    }
+
+    #[test]
+    fn only_a_removal_that_looks_deliberate_is_confirmed() {
+        // The states of the folder, each until it has settled, and the objects that may then be pruned.
+        for (states, expected) in [
+            ("a=xy | a=x", "y"),
+            ("a=x b=y | a=x", "y"),
+            ("a=x b=y | ", ""),
+            ("a=x b=y c=z | a=x", ""),
+            ("a=x b=y | a=xz", ""),
+            ("a=xyz | a=x~", ""),
+            ("a=xy | a=!", ""),
+            ("a=xy | a=! | a=x", "y"),
+            ("a=x b=y sub/c=z | a=x b=y", ""),
+        ] {
+            let mut removals = Removals::default();
+            for state in states.split('|').map(folder) {
+                (0..=QUIET_SCANS).for_each(|_| removals.observe(&state));
+                assert!(removals.is_settled());
+            }
+            let objects = removals.confirmed.values().flatten();
+            assert_eq!(
+                String::from_iter(objects.map(|id| id.name.as_str())),
+                expected,
+                "{states}"
+            );
+        }
+    }
+}

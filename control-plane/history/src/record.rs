@@ -239,3 +239,79 @@ fn note_related_objects(host: &dyn Host, entry: &mut Entry, object: &[u8]) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api_machinery::KindTable;
+    use api_server::Origin;
+    use auth::{RequestInfo, UserInfo};
+
+    use super::*;
+
+    const PLAIN: Option<&str> = Some(r#"{"metadata":{"name":"a"}}"#);
+    const EDITED: Option<&str> = Some(r#"{"metadata":{"name":"a"},"data":{"k":"v"}}"#);
+    const TERMINATING: Option<&str> =
+        Some(r#"{"metadata":{"name":"a","deletionTimestamp":"2030-01-01T00:00:00Z"}}"#);
+    const CONTROLLED: Option<&str> =
+        Some(r#"{"metadata":{"name":"a","ownerReferences":[{"controller":true}]}}"#);
+    const LOCK: Option<&str> = Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"1"}}}"#);
+    const RENEWED: Option<&str> =
+        Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"2"}}}"#);
+
+    /// A user's name, and whether the request came over the network.
+    type Author = (&'static str, bool);
+    const PERSON: Author = ("jane", true);
+    const OPERATOR: Author = ("system:serviceaccount:shop:operator", true);
+    const NODE: Author = ("system:node:n1", true);
+    const CONTROLLER: Author = ("system:serviceaccount:kube-system:job-controller", false);
+    const COLLECTOR: Author = (CASCADING_USERS[0], false);
+    const MANIFEST: Author = (ADDONS, false);
+
+    #[test]
+    fn users_changes_and_cascades_are_recorded_and_routine_work_is_not() {
+        #[rustfmt::skip]
+    let cases = [
+        (PERSON, "create", "configmaps", None, PLAIN, Some(Action::Create)),
+        (PERSON, "update", "configmaps", PLAIN, EDITED, Some(Action::Update)),
+        (PERSON, "delete", "configmaps", PLAIN, None, Some(Action::Delete)),
+        (PERSON, "delete", "pods", CONTROLLED, TERMINATING, Some(Action::Delete)),
+        (PERSON, "update", "pods", TERMINATING, None, None),
+        (PERSON, "patch", "pods/status", PLAIN, EDITED, None),
+        (PERSON, "create", "events", None, PLAIN, None),
+        (PERSON, "update", "configmaps", LOCK, RENEWED, Some(Action::Update)),
+        (OPERATOR, "update", "configmaps", LOCK, RENEWED, None),
+        (NODE, "delete", "pods", PLAIN, None, None),
+        (CONTROLLER, "create", "pods", None, CONTROLLED, None),
+        (CONTROLLER, "update", "persistentvolumeclaims", TERMINATING, None, Some(Action::Finalize)),
+        (COLLECTOR, "delete", "configmaps", CONTROLLED, None, Some(Action::Delete)),
+        (COLLECTOR, "delete", "pods", CONTROLLED, TERMINATING, None),
+        (MANIFEST, "patch", "configmaps", PLAIN, EDITED, Some(Action::Update)),
+        (MANIFEST, "update", "secrets", PLAIN, EDITED, None),
+    ];
+        let kinds = KindTable::builtin();
+        for ((name, is_remote), verb, path, before, after, expected) in cases {
+            let (resource, subresource) = path.split_once('/').unwrap_or((path, ""));
+            let write = Write {
+                user: &UserInfo {
+                    name: name.into(),
+                    ..UserInfo::default()
+                },
+                origin: &Origin {
+                    remote: is_remote.then(|| [192, 0, 2, 1].into()),
+                    ..Origin::default()
+                },
+                info: &RequestInfo {
+                    verb,
+                    resource: resource.into(),
+                    subresource: subresource.into(),
+                    ..RequestInfo::default()
+                },
+                headers: &http::HeaderMap::new(),
+                kind: kinds.resource("", "v1", resource).unwrap(),
+                before: before.map(str::as_bytes),
+                after: after.map(str::as_bytes),
+            };
+            assert_eq!(action(&write), expected, "{name}: {verb} {path}");
+        }
+    }
+}

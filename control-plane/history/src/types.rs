@@ -70,3 +70,41 @@ impl Type {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api_machinery::KindTable;
+
+    use super::*;
+
+    #[test]
+    fn a_word_names_the_kinds_that_it_names_for_kubectl() {
+        let table = KindTable::builtin();
+        let kinds = [
+            ("", "services"),
+            ("", "configmaps"),
+            ("apps", "deployments"),
+            ("networking.k8s.io", "ingresses"),
+        ]
+        .map(|(group, plural)| table.resource(group, "v1", plural).unwrap().clone());
+        for (word, expected) in [
+            ("svc", "services"),
+            ("Deployment", "deployments"),
+            ("deploy.apps", "deployments"),
+            ("deployments.v1.apps", "deployments"),
+            ("ing.networking", "ingresses"),
+            ("all", "services deployments"),
+            ("deployments.v2.apps", ""),
+            ("deploy.batch", ""),
+            ("widgets", ""),
+        ] {
+            let found = match Type::resolve(word, &kinds) {
+                Type::Served(kinds) => {
+                    Vec::from_iter(kinds.iter().map(|kind| kind.plural.to_string()))
+                }
+                Type::Unserved(_) => Vec::new(),
+            };
+            assert_eq!(found.join(" "), expected, "{word}");
+        }
+    }
+}

@@ -84,3 +84,36 @@ pub fn seize(data_dir: &Path) -> Result<File> {
     let seized = seized.recv_timeout(EXIT_TIMEOUT);
     Ok(seized.map_err(|_| anyhow!("a server or agent still runs on {name}: stop it first"))??)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_of_k3s_or_of_a_much_later_version_are_refused() {
+        let own = version::own().to_string();
+        for (file, content, expected) in [
+            ("server/version", own.as_str(), None),
+            ("agent/version", "0.1.0\n", None),
+            (
+                "witness/version",
+                "0.99.0\n",
+                Some("last used by Xebec 0.99.0"),
+            ),
+            ("server/version", "damaged", Some("cannot read")),
+            (
+                "agent/k3scontroller.kubeconfig",
+                "",
+                Some("data directory of k3s"),
+            ),
+        ] {
+            let data_dir = tempfile::tempdir().unwrap();
+            atomic_file::write_private(&data_dir.path().join(file), content).unwrap();
+            let found = check(data_dir.path()).err().map(|error| error.to_string());
+            match (found, expected) {
+                (Some(found), Some(part)) => assert!(found.contains(part), "{file}: {found}"),
+                (found, _) => assert_eq!(found.as_deref(), expected, "{file}"),
+            }
+        }
+    }
+}

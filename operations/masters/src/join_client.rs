@@ -174,3 +174,24 @@ fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
         other => anyhow::Error::new(other).context(format!("{first} does not respond")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_join_is_repeated_unless_the_cluster_has_rejected_it_for_good() {
+        for (code, is_final) in [
+            (400, true),
+            (401, false),
+            (403, true),
+            (409, true),
+            (429, false),
+            (500, false),
+            (503, false),
+        ] {
+            let status =
+                serde_json::json!({"status": "Failure", "code": code, "reason": "", "message": ""});
+            let error = kube::Error::Api(serde_json::from_value(status).unwrap());
+            assert_eq!(super::is_final(&error), is_final, "{code}");
+        }
+    }
+}

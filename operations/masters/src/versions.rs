@@ -187,3 +187,36 @@ async fn watch_once(store: &Store, recorded: &watch::Sender<Recorded>) -> Result
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_write_of_a_master_tells_its_version() {
+        let (record, heartbeat) = (PREFIX, heartbeat::PREFIX);
+        // The prefix of a key, its revision and its value.
+        type Write = (&'static str, i64, &'static str);
+        let cases: [(&[Write], Option<&str>); 6] = [
+            (&[(heartbeat, 7, ""), (record, 7, "0.5.0")], Some("0.5.0")),
+            (&[(record, 7, "0.5.0"), (heartbeat, 7, "")], Some("0.5.0")),
+            (&[(record, 7, "0.5.0"), (record, 9, "0.4.0")], Some("0.4.0")),
+            (&[(record, 9, "0.4.0"), (record, 7, "0.5.0")], Some("0.4.0")),
+            (&[(record, 7, "0.2.0"), (heartbeat, 9, "")], Some("0.1.0")),
+            (&[(record, 7, "no version")], None),
+        ];
+        for (writes, expected) in cases {
+            let mut recorded = Recorded::default();
+            for (prefix, revision, value) in writes {
+                recorded.put(&KeyValue {
+                    key: format!("{prefix}a").into(),
+                    value: Bytes::from(*value),
+                    mod_revision: *revision,
+                    ..KeyValue::default()
+                });
+            }
+            let found = recorded.of("a").map(Version::to_string);
+            assert_eq!(found.as_deref(), expected, "{writes:?}");
+        }
+    }
+}

@@ -242,3 +242,61 @@ pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decisi
         ))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// `RESOURCE` or `RESOURCE.GROUP`.
+    fn entry(name: &str) -> Entry {
+        let (resource, group) = name.split_once('.').unwrap_or((name, ""));
+        let mut entry = Entry::default();
+        (entry.change.resource, entry.change.group) = (resource.into(), group.into());
+        entry
+    }
+
+    #[test]
+    fn objects_come_back_after_those_that_they_need() {
+        for (earlier, later) in [
+            ("namespaces", "serviceaccounts"),
+            (
+                "customresourcedefinitions.apiextensions.k8s.io",
+                "widgets.example.com",
+            ),
+            ("serviceaccounts", "secrets"),
+            (
+                "roles.rbac.authorization.k8s.io",
+                "rolebindings.rbac.authorization.k8s.io",
+            ),
+            ("persistentvolumeclaims", "resourcequotas"),
+            ("resourcequotas", "pods"),
+            ("networkpolicies.networking.k8s.io", "deployments.apps"),
+            ("deployments.apps", "widgets.example.com"),
+        ] {
+            assert!(
+                stage(&entry(earlier)) < stage(&entry(later)),
+                "{earlier}, {later}"
+            );
+        }
+    }
+
+    #[test]
+    fn what_the_cluster_makes_again_or_no_longer_needs_stays_deleted() {
+        let owned = |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
+        let in_phase = |phase: &str| json!({"status": {"phase": phase}});
+        for (resource, object, is_root, stays_deleted) in [
+            ("pods", in_phase("Running"), false, false),
+            ("pods", in_phase("Succeeded"), true, true),
+            ("pods", owned("ReplicaSet"), true, true),
+            ("nodes", json!({}), true, true),
+            ("persistentvolumeclaims", owned("Pod"), false, true),
+            ("persistentvolumeclaims", owned("Pod"), true, false),
+            ("persistentvolumeclaims", owned("StatefulSet"), false, false),
+        ] {
+            let reason = reason_to_skip(&entry(resource), &object, is_root);
+            assert_eq!(reason.is_some(), stays_deleted, "{resource}: {object}");
+        }
+    }
+}

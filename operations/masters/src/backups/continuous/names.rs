@@ -111,3 +111,73 @@ fn parse_time(text: &str) -> Option<Timestamp> {
         .to_timestamp(DateTime::strptime(TIME, text).ok()?)
         .ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMELINE: Timeline = Timeline {
+        number: 2,
+        cluster_id: 0xabc,
+    };
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    fn snapshot(revision: i64) -> SnapshotName {
+        SnapshotName {
+            timeline: TIMELINE,
+            revision,
+            time: at(revision),
+            members: 0xf1,
+            owner: "uid-1".into(),
+        }
+    }
+
+    fn segment(&(after, upto): &(i64, i64)) -> SegmentName {
+        SegmentName {
+            timeline: TIMELINE,
+            upto,
+            after,
+            time: at(upto),
+        }
+    }
+
+    #[test]
+    fn names_keep_their_stored_form_and_other_files_are_ignored() {
+        let name = "000002_abc_0000000000000000010_1970-01-01T000010.000Z_f1_uid-1.snapshot";
+        assert_eq!(snapshot(10).path(), format!("snapshots/{name}"));
+        assert_eq!(SnapshotName::parse(name), Some(snapshot(10)));
+        for other in [
+            format!("{name}.part"),
+            format!("copy_{name}"),
+            name.replace("abc", "xyz"),
+        ] {
+            assert_eq!(SnapshotName::parse(&other), None, "{other}");
+        }
+        let name = "0000000000000000020_10_1970-01-01T000020.000Z.segment";
+        assert_eq!(segment(&(10, 20)).path(), format!("000002_abc/{name}"));
+        assert_eq!(SegmentName::parse(TIMELINE, name), Some(segment(&(10, 20))));
+    }
+
+    #[test]
+    fn a_snapshot_reaches_as_far_as_segments_follow_it_without_a_gap() {
+        let cases: [(&[(i64, i64)], i64); 6] = [
+            (&[], 10),
+            (&[(0, 5), (5, 10)], 10),
+            (&[(10, 20), (20, 30)], 30),
+            (&[(5, 15), (12, 30)], 30),
+            (&[(10, 20), (21, 30), (30, 40)], 20),
+            (&[(11, 20)], 10),
+        ];
+        for (ranges, end) in cases {
+            let segments = Vec::from_iter(ranges.iter().map(segment));
+            assert_eq!(
+                reach(&snapshot(10), &segments),
+                (end, at(end)),
+                "{ranges:?}"
+            );
+        }
+    }
+}
