@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates src/cli/k3s/feature-gates.txt: each feature gate of a Kubernetes version, and its default.
+"""Generates operations/flag-sources/src/k3s/feature-gates.txt: each feature gate of a Kubernetes version, and its default.
 
 Usage: scripts/generate-feature-gates.py KUBERNETES_SOURCE MINOR
 Input, facts only: the files kube_features.go of that source tree.
@@ -9,7 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-OUTPUT = Path(__file__).parent.parent / "src/cli/k3s/feature-gates.txt"
+OUTPUT = Path(__file__).parent.parent / "operations/flag-sources/src/k3s/feature-gates.txt"
 GATE = re.compile(r"\n\t+(?:\w+\.)?(\w+): \{(\n.*?)\n\t+\},", re.DOTALL)
 STAGE = re.compile(r'^\t+\{Version: version\.MustParse\("1\.(\d+)"\), Default: (true|false)', re.MULTILINE)
 

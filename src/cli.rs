@@ -8,18 +8,16 @@ pub mod certificate;
 mod cluster;
 pub mod continuous_backup;
 pub mod envtest;
-mod etcd_file;
-mod etcd_flags;
-pub mod etcd_line;
+#[cfg(test)]
+mod etcd_tests;
 pub mod explain_connection;
-mod feature_gates;
+mod flags;
 mod help;
 pub mod history;
 pub mod import;
 pub mod inflight;
 pub mod install;
-mod k3s;
-mod known_flags;
+pub mod k3s;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod metrics;
@@ -48,7 +46,7 @@ pub mod witness;
 pub use cluster::{Check, ClusterArgs, Output, StatusArgs};
 pub use masters::data_dir::DATA_DIR;
 pub use parse::{parse, parse_flags, subcommand};
-pub use token::{TokenArgs, TokenCommand, TokenRole};
+pub use token::{TokenArgs, TokenCommand};
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -56,6 +54,7 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use control_plane::{ControllerList, SchedulerConfiguration};
 use file_util::text_file;
+use flag_sources::boolean;
 
 /// Kubernetes in one binary: datastore, API server, scheduler, controllers and node agent.
 #[derive(Parser, Debug)]
@@ -518,7 +517,7 @@ pub struct StoreArgs {
     pub watch_progress_notify_interval: String,
     /// Notices about etcd flags that have no effect here.
     #[arg(skip)]
-    pub notices: etcd_line::FlagNotices,
+    pub notices: flag_sources::etcd::FlagNotices,
     #[command(flatten, next_help_heading = "Logging")]
     pub log: LogArgs,
 }
@@ -538,12 +537,6 @@ fn host_name(text: &str) -> Result<String, &'static str> {
             "a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)",
         ),
     }
-}
-
-/// A truth value as Go reads it.
-fn boolean(text: &str) -> anyhow::Result<bool> {
-    component_helpers::parse_bool(text)
-        .ok_or_else(|| anyhow::anyhow!("{text:?} is neither true nor false"))
 }
 
 /// Flags that concern what is written to standard error.

@@ -1,26 +1,20 @@
-//! One file per command.
+//! Runs each command: from a file here if it needs wiring, or else directly in the crate that implements it.
 
 mod agent;
 mod certificate;
 mod check;
-mod cluster;
 mod cluster_dns;
 mod completion;
 mod ctr;
 mod envtest;
 mod etcd_client;
-mod explain_connection;
-mod halt;
-mod history;
 mod import;
 mod install;
-mod kubeconfig;
 mod local_master;
 mod manual;
 mod member;
 mod migrate;
 mod recovery;
-mod report;
 mod run;
 mod secrets_encrypt;
 mod server;
@@ -29,15 +23,12 @@ mod status;
 mod store;
 mod token;
 mod ui;
-mod uninstall;
-mod upgrade;
 mod witness;
 
 use anyhow::{Context, Result};
+use machine::process;
 
 use crate::cli::{Cli, Command};
-use crate::process;
-
 pub use run::ExitStatus;
 
 /// Runs the command to its end.
@@ -61,7 +52,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::EnvtestEtcd(args) => envtest::run_etcd(args),
         Command::EnvtestApiServer(args) => runtime()?.block_on(envtest::run_api_server(*args)),
         Command::Token(args) => runtime()?.block_on(token::run(args)),
-        Command::Kubeconfig(args) => runtime()?.block_on(kubeconfig::run(args)),
+        Command::Kubeconfig(args) => runtime()?.block_on(admin::kubeconfig::run(args.options())),
         Command::Member(args) => runtime()?.block_on(member::run(args)),
         Command::Store(args) => runtime()?.block_on(store::run(*args)),
         Command::Snapshot(args) => runtime()?.block_on(snapshot::run(args)),
@@ -71,16 +62,22 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::SecretsEncrypt(args) => runtime()?.block_on(secrets_encrypt::run(args)),
         Command::Certificate(args) => runtime()?.block_on(certificate::run(args)),
         Command::Status(args) => runtime()?.block_on(status::run(args)),
-        Command::History(args) => runtime()?.block_on(history::run(args)),
-        Command::Undo(args) => runtime()?.block_on(history::undo::run(args)),
+        Command::History(args) => runtime()?.block_on(admin::history::run(args.options()?)),
+        Command::Undo(args) => runtime()?.block_on(admin::history::undo::run(args.options()?)),
         Command::Ui(args) => runtime()?.block_on(ui::run(args)),
-        Command::Report(args) => runtime()?.block_on(report::run(args)),
-        Command::ExplainConnection(args) => runtime()?.block_on(explain_connection::run(args)),
+        Command::Report(args) => runtime()?.block_on(admin::report::run(args.options())),
+        Command::ExplainConnection(args) => {
+            runtime()?.block_on(admin::explain_connection::run(args.options()))
+        }
         Command::Install(args) => runtime()?.block_on(install::run(args)),
-        Command::Uninstall(args) => runtime()?.block_on(uninstall::run(args)),
-        Command::Check(args) => runtime()?.block_on(check::report(&args.role, true)),
-        Command::Upgrade(args) => runtime()?.block_on(upgrade::run(args)),
-        Command::Halt(args) => runtime()?.block_on(halt::run(args)),
+        Command::Uninstall(args) => runtime()?.block_on(installer::uninstall::run(args.purge)),
+        Command::Check(args) => {
+            runtime()?.block_on(installer::check::report(check::options(&args.role), true))
+        }
+        Command::Upgrade(args) => runtime()?.block_on(installer::upgrade::run(args.options())),
+        Command::Halt(args) => {
+            runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge))
+        }
         Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),
         Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),
         Command::ClusterDns {

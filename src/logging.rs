@@ -7,6 +7,36 @@ use tracing_subscriber::EnvFilter;
 
 use crate::cli::{LogArgs, LogFormat};
 
+/// Modules that have moved to other crates: the path that a filter may still name, and the present one.
+#[rustfmt::skip]
+const MOVED: &[(&str, &str)] = &[
+    ("xebec::cli::etcd_line", "flag_sources::etcd::line"),
+    ("xebec::cli::k3s", "flag_sources::k3s"),
+    ("xebec::cli::kubelet", "kubelet_config"),
+    ("xebec::commands::certificate", "admin::certificate"),
+    ("xebec::commands::check", "installer::check"),
+    ("xebec::commands::cluster", "admin::cluster"),
+    ("xebec::commands::explain_connection", "admin::explain_connection"),
+    ("xebec::commands::halt", "installer::halt"),
+    ("xebec::commands::history", "admin::history"),
+    ("xebec::commands::install", "installer::install"),
+    ("xebec::commands::kubeconfig", "admin::kubeconfig"),
+    ("xebec::commands::member", "admin::member"),
+    ("xebec::commands::migrate", "cluster_import::migrate"),
+    ("xebec::commands::report", "admin::report"),
+    ("xebec::commands::status", "admin::status"),
+    ("xebec::commands::token", "admin::token"),
+    ("xebec::commands::uninstall", "installer::uninstall"),
+    ("xebec::commands::upgrade", "installer::upgrade"),
+    ("xebec::config_file", "flag_sources::config_file"),
+    ("xebec::data_disk", "machine::data_disk"),
+    ("xebec::embedded_store", "masters::embedded_store"),
+    ("xebec::health_socket", "machine::health_socket"),
+    ("xebec::machine::address", "machine::address"),
+    ("xebec::process", "machine::process"),
+    ("xebec::service", "machine::service"),
+];
+
 /// Installs the process's only subscriber.
 pub fn init(args: &LogArgs) -> Result<()> {
     // openraft logs every step at `info`; name it in the filter to see that.
@@ -19,13 +49,13 @@ pub fn init(args: &LogArgs) -> Result<()> {
     // checked against the hash of the CA. Its other warnings are debug output of errors that it also returns.
     let kube =
         "kube_client::client=error,kube_client::client::builder=off,kube_runtime::watcher=error,";
-    let filter =
-        EnvFilter::try_new(format!("{quiet}{kube}{}", args.log_level)).with_context(|| {
-            format!(
-                "--log-level: {} is neither a level nor a filter",
-                args.log_level
-            )
-        })?;
+    let given = with_moved_modules(&args.log_level);
+    let filter = EnvFilter::try_new(format!("{quiet}{kube}{given}")).with_context(|| {
+        format!(
+            "--log-level: {} is neither a level nor a filter",
+            args.log_level
+        )
+    })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // Reporting that the log cannot be written, as on a full disk, would panic.
@@ -35,11 +65,33 @@ pub fn init(args: &LogArgs) -> Result<()> {
         LogFormat::Text => builder.with_ansi(false).init(),
         LogFormat::Json => builder.json().init(),
     }
-    tracing::info!(version = %crate::version::own(), "starting xebec");
+    tracing::info!(version = %masters::version::own(), "starting xebec");
     for notice in &args.notices {
         tracing::warn!("{notice}");
     }
     Ok(())
+}
+
+/// The filter, with a directive for each moved module that it covers under the former path.
+fn with_moved_modules(filter: &str) -> String {
+    let parts = filter
+        .split(',')
+        .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())));
+    let mut directives = Vec::from_iter(parts.filter(|(target, _)| !target.is_empty()));
+    // Of two directives for one target the last counts, and that must be the more specific one.
+    directives.sort_by_key(|(target, _)| target.len());
+    let mut added = String::new();
+    for (target, rest) in directives {
+        for (former, present) in MOVED {
+            let below = if former.starts_with(target) {
+                Some("")
+            } else {
+                target.strip_prefix(former)
+            };
+            added.extend(below.map(|below| format!("{present}{below}{rest},")));
+        }
+    }
+    added + filter
 }
 
 /// Standard error, without the Kubernetes client's debug text. The subscriber writes each line with one call.
@@ -54,5 +106,42 @@ impl Write for Stderr {
 
     fn flush(&mut self) -> std::io::Result<()> {
         std::io::stderr().flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::with_moved_modules;
+
+    #[test]
+    fn a_former_path_still_sets_the_level_of_a_moved_module() {
+        assert_eq!(
+            with_moved_modules("info,raft_store=debug"),
+            "info,raft_store=debug"
+        );
+        #[rustfmt::skip]
+    let cases = [
+        ("info,xebec=debug", "machine::address", true),
+        ("info,xebec=debug", "xebec::commands::server", true),
+        ("info,xebec=debug", "masters::heartbeat", false),
+        ("info,xebec::commands::upgrade=debug", "installer::upgrade::change", true),
+        ("info,xebec::commands::upgrade=debug", "installer::install", false),
+        ("info,xebec::commands::cluster::failover=debug", "admin::cluster::failover", true),
+        ("info,xebec::commands::cluster::failover=debug", "admin::cluster", false),
+        ("xebec::process=warn,xebec=debug", "machine::process", false),
+        ("xebec=debug,machine::process=warn", "machine::process", false),
+        ("debug,xebec::machine=warn", "machine::process", true),
+    ];
+        for (filter, target, shows_debug) in cases {
+            let targets: Targets = with_moved_modules(filter).parse().unwrap();
+            assert_eq!(
+                targets.would_enable(target, &Level::DEBUG),
+                shows_debug,
+                "{filter}: {target}"
+            );
+        }
     }
 }

@@ -3,24 +3,16 @@
 mod allocator;
 mod cli;
 mod commands;
-mod config_file;
-mod data_disk;
-mod embedded_store;
-mod errors;
-mod health_socket;
 mod logging;
-mod machine;
 mod nss;
 mod panics;
 mod pem_file;
-mod poll;
-mod process;
-mod service;
 mod static_pods;
 
 use std::process::ExitCode;
 
-use ::masters::{self, backups, data_dir, join_token, version};
+use admin::errors;
+use machine::process;
 
 fn main() -> ExitCode {
     nss::init();

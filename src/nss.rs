@@ -8,9 +8,8 @@ mod glibc;
 
 use std::net::IpAddr;
 
+use machine::output;
 use nix::unistd::Group;
-
-use crate::machine::output;
 
 const IS_STATIC: bool = cfg!(target_feature = "crt-static");
 

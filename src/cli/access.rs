@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use admin::kubeconfig::{Destination, Options, User};
 use anyhow::{Context, Result};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -39,6 +40,27 @@ pub struct AccessArgs {
     pub expires: Duration,
     #[command(flatten)]
     pub cluster: ClusterArgs,
+}
+
+impl AccessArgs {
+    pub fn options(self) -> Options {
+        Options {
+            cluster: self.cluster.access(),
+            destination: match self.merge {
+                None => Destination::Stdout,
+                Some(None) => Destination::DefaultFile,
+                Some(Some(file)) => Destination::File(file),
+            },
+            name: self.name,
+            server: self.server,
+            namespace: self.namespace,
+            user: self.user.map(|name| User {
+                name,
+                role: self.role,
+                lifetime: self.expires,
+            }),
+        }
+    }
 }
 
 fn https_url(text: &str) -> Result<String> {

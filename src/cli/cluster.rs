@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use admin::cluster::ClusterAccess;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
@@ -18,9 +19,17 @@ pub struct ClusterArgs {
     /// Data directory of a server on this machine [default: that of the installed service, or else /var/lib/xebec].
     #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
-    /// The command concerns the master that the kubeconfig names, so no other may respond in its place.
-    #[arg(skip)]
-    pub is_pinned: bool,
+}
+
+impl ClusterArgs {
+    pub fn access(&self) -> ClusterAccess {
+        ClusterAccess {
+            kubeconfig: self.kubeconfig.clone(),
+            context: self.context.clone(),
+            data_dir: self.data_dir.clone(),
+            is_pinned: false,
+        }
+    }
 }
 
 /// Flags of `xebec status`.
@@ -48,4 +57,13 @@ pub enum Check {
 pub enum Output {
     Text,
     Json,
+}
+
+impl From<Output> for admin::Output {
+    fn from(output: Output) -> Self {
+        match output {
+            Output::Text => Self::Text,
+            Output::Json => Self::Json,
+        }
+    }
 }

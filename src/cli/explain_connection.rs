@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use admin::explain_connection::{Options, Target};
 use clap::Args;
 use network_policy::{Key, Protocol};
 
@@ -26,11 +27,16 @@ pub struct ExplainConnectionArgs {
     pub cluster: ClusterArgs,
 }
 
-/// An end of a connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
-    Pod(Key),
-    Address(IpAddr),
+impl ExplainConnectionArgs {
+    pub fn options(self) -> Options {
+        Options {
+            cluster: self.cluster.access(),
+            from: self.from,
+            to: self.to,
+            port: self.port,
+            protocol: self.protocol,
+        }
+    }
 }
 
 fn target(text: &str) -> anyhow::Result<Target> {

@@ -24,7 +24,7 @@ pub struct JournalArgs {
     history_retention: Option<Duration>,
     /// Size above which the journal drops old changes, first those of the busiest namespaces [default: 256Mi, or an eighth of a
     /// smaller --quota-backend-bytes].
-    #[arg(long, value_name = "SIZE", value_parser = super::kubelet::size)]
+    #[arg(long, value_name = "SIZE", value_parser = kubelet_config::size)]
     history_max_size: Option<u64>,
 }
 
@@ -137,6 +137,23 @@ pub struct HistoryArgs {
     pub cluster: ClusterArgs,
 }
 
+impl HistoryArgs {
+    pub fn options(self) -> Result<admin::history::Options> {
+        Ok(admin::history::Options {
+            cluster: self.cluster.access(),
+            query: self.target.query()?,
+            namespace: self.target.namespace,
+            all_namespaces: self.all_namespaces,
+            limit: self.limit,
+            diff: self.diff,
+            show_secrets: self.show_secrets,
+            output: self.output.into(),
+            purge: self.purge,
+            yes: self.yes,
+        })
+    }
+}
+
 #[derive(Args, Debug, Clone)]
 pub struct UndoArgs {
     #[command(flatten)]
@@ -161,6 +178,22 @@ pub struct UndoArgs {
     pub timeout: Duration,
     #[command(flatten)]
     pub cluster: ClusterArgs,
+}
+
+impl UndoArgs {
+    pub fn options(self) -> Result<admin::history::undo::Options> {
+        Ok(admin::history::undo::Options {
+            cluster: self.cluster.access(),
+            query: self.target.query()?,
+            namespace: self.target.namespace,
+            all_namespaces: self.all_namespaces,
+            yes: self.yes,
+            dry_run: self.dry_run,
+            overwrite: self.overwrite,
+            partial: self.partial,
+            timeout: self.timeout,
+        })
+    }
 }
 
 #[cfg(test)]

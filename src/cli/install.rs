@@ -1,17 +1,16 @@
 //! Flags of the commands that put Xebec on a machine and take it off.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, Command, Subcommand};
+use machine::service::Service;
 use serde_json::{Map, Value};
 
 use super::node_agent::NodeArgs;
 use super::witness::WitnessArgs;
 use super::{AgentArgs, DATA_DIR, ServerArgs};
-use crate::masters::pre_shared::PreSharedToken;
-use crate::service::Service;
 
 /// What a machine is to be.
 #[derive(Subcommand, Debug, Clone)]
@@ -25,19 +24,42 @@ pub enum Role {
 }
 
 impl Role {
-    pub fn service(&self) -> Service {
-        match self {
-            Role::Server(_) => Service::SERVER,
-            Role::Agent(_) => Service::AGENT,
-            Role::Witness(_) => Service::WITNESS,
-        }
-    }
-
-    pub fn data_dir(&self) -> &Path {
-        match self {
-            Role::Server(args) => &args.data_dir,
-            Role::Agent(args) => &args.data_dir,
-            Role::Witness(args) => &args.data_dir,
+    /// The settings that the installation and the checks depend on.
+    pub fn options(&self) -> installer::Role {
+        let (service, data_dir, node_name, master, token) = match self {
+            Role::Server(args) => (
+                Service::SERVER,
+                &args.data_dir,
+                &args.node_name,
+                args.join.as_ref(),
+                &args.token,
+            ),
+            Role::Agent(args) => (
+                Service::AGENT,
+                &args.data_dir,
+                &args.node_name,
+                Some(&args.server),
+                &args.token,
+            ),
+            Role::Witness(args) => (
+                Service::WITNESS,
+                &args.data_dir,
+                &args.node_name,
+                args.join.as_ref(),
+                &args.token,
+            ),
+        };
+        installer::Role {
+            service,
+            data_dir: data_dir.clone(),
+            node_name: node_name.clone(),
+            node: self.node().map(|node| installer::Node {
+                kubelet: node.kubelet.clone(),
+                proxy_mode: node.proxy_mode.into(),
+                network_interface: node.network_interface.clone(),
+            }),
+            master: master.cloned(),
+            token: token.clone().filter(|token| !token.is_empty()),
         }
     }
 
@@ -51,44 +73,12 @@ impl Role {
     }
 
     /// Where it looks for its address if no flag names one.
-    pub fn address_search(&self) -> crate::machine::Search {
+    pub fn address_search(&self) -> machine::Search {
         match self {
             Role::Server(args) => args.address_search(),
             Role::Agent(args) => args.address_search(),
             Role::Witness(args) => args.address_search(),
         }
-    }
-
-    /// The master that it joins at.
-    pub fn master(&self) -> Option<&str> {
-        match self {
-            Role::Server(args) => args.join.as_deref(),
-            Role::Agent(args) => Some(&args.server),
-            Role::Witness(args) => args.join.as_deref(),
-        }
-    }
-
-    pub fn token(&self) -> Option<&str> {
-        let token = match self {
-            Role::Server(args) => &args.token,
-            Role::Agent(args) => &args.token,
-            Role::Witness(args) => &args.token,
-        };
-        token.as_deref().filter(|token| !token.is_empty())
-    }
-
-    pub fn pre_shared_token(&self) -> Option<PreSharedToken> {
-        self.token()?.parse().ok()
-    }
-
-    /// Whether the machine is part of a cluster already.
-    pub fn has_begun(&self) -> bool {
-        let marker = match self {
-            Role::Server(_) => "server/store",
-            Role::Agent(_) => "agent/pki/ca.crt",
-            Role::Witness(_) => "witness/store",
-        };
-        self.data_dir().join(marker).exists()
     }
 }
 

@@ -1,307 +1,72 @@
-//! Translates k3s' flags and `K3S_…` variables into Xebec's flags, before clap sees them. What is no word of k3s passes unchanged.
+//! Describes a role's flags to the translation of k3s' words.
+//!
+//! Finds all invalid values of a line at once. clap and the kubelet's settings each stop at their first.
 
-mod feature_gates;
 #[cfg(test)]
 mod frequent;
 #[cfg(test)]
-mod page;
-mod table;
-#[cfg(test)]
 mod tests;
-mod values;
 
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::error::Error;
 
-use anyhow::{Result, bail, ensure};
-use clap::Command;
+use clap::{Arg, Command};
+use flag_sources::k3s::{Line, Role, split};
 
-use super::{boolean, kubelet, subcommand};
-use crate::config_file::find;
-pub use table::long_name;
-use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
+use super::flags::describe;
+use super::kubelet::LABEL_RULES;
+use super::subcommand;
 
-/// An unknown key that is this close to a flag is probably a misspelling of it.
-const MAX_TYPO_EDITS: usize = 2;
-
-pub type Environment = BTreeMap<OsString, OsString>;
-
-/// Says what to run instead of a command that only k3s has.
-pub fn check_command(name: &OsStr) -> Result<()> {
-    match COMMANDS.iter().find(|(command, _)| name == *command) {
-        Some((command, instead)) => bail!("`{command}` is a command of k3s: use `{instead}`"),
-        None => Ok(()),
+/// Describes `xebec server`, `agent` or `witness` to the translation of k3s' words.
+pub fn role(name: &str) -> Role {
+    let command = subcommand(name);
+    Role {
+        flags: describe(&command),
+        master_flags: describe(&subcommand("server")),
+        invalid_values: Box::new(move |line| invalid(&command, line)),
     }
 }
 
-/// The flags of one command, gathered from the weakest source to the strongest.
-pub struct Translation<'c> {
-    command: &'c Command,
-    line: Line,
-    errors: Vec<String>,
-}
-
-#[derive(Default)]
-pub struct Line {
-    pub arguments: Vec<OsString>,
-    /// About words that have no effect.
-    pub notices: Vec<String>,
-    /// What set each flag last, unless that was the flag itself on the command line.
-    pub sources: BTreeMap<String, String>,
-}
-
-/// A word as the user wrote it. It has no value, which may be a secret.
-#[derive(Clone, Copy)]
-struct Origin<'a> {
-    word: &'a str,
-    file: Option<&'a str>,
-}
-
-impl std::fmt::Display for Origin<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.file {
-            Some(file) => write!(f, "{} in {file}", self.word.trim_start_matches('-')),
-            None => f.write_str(self.word),
-        }
-    }
-}
-
-/// `name=value` or `name`.
-fn split(flag: &str) -> (&str, Option<&str>) {
-    flag.split_once('=')
-        .map_or((flag, None), |(name, value)| (name, Some(value)))
-}
-
-fn is_false(value: Option<&str>) -> bool {
-    value.is_some_and(|value| matches!(boolean(value), Ok(false)))
-}
-
-/// The flag and its value for a `--kubelet-arg` that sets the node's name or address.
-fn identity(argument: &str) -> Option<(&'static str, &str)> {
-    let (name, value) = kubelet::split_argument(argument);
-    match (name.as_str(), value) {
-        (_, "" | "0.0.0.0" | "::") => None,
-        ("hostname-override", _) => Some(("node-name", value)),
-        ("node-ip", _) => Some(("node-ip", value)),
-        _ => None,
-    }
-}
-
-impl<'c> Translation<'c> {
-    pub fn new(command: &'c Command, environment: &Environment) -> Self {
-        let mut translation = Self {
-            command,
-            line: Line::default(),
-            errors: Vec::new(),
-        };
-        let is_set = |name: &str| {
-            environment
-                .get(OsStr::new(name))
-                .is_some_and(|value| !value.is_empty())
-        };
-        let variables = environment
-            .iter()
-            .filter_map(|(name, value)| name.to_str().zip(value.to_str()));
-        for (word, value) in variables.filter(|(name, _)| name.starts_with("K3S_") && is_set(name))
-        {
-            let is_overridden = (word.starts_with("K3S_TOKEN") || word == "K3S_CLUSTER_SECRET")
-                && is_set("XEBEC_TOKEN");
-            if let Some(name) = table::long_name(word).filter(|_| !is_overridden) {
-                translation.flag(Origin { word, file: None }, name, Some(value));
-            }
-        }
-        translation
-    }
-
-    /// Adds the arguments of a file, or of the command line.
-    pub fn add(&mut self, arguments: &[OsString], file: Option<&str>) {
-        let mut rest = arguments.iter().peekable();
-        while let Some(argument) = rest.next() {
-            let (word, mut value) = split(
-                argument
-                    .to_str()
-                    .filter(|text| text.starts_with('-'))
-                    .unwrap_or_default(),
-            );
-            let name = table::long_name(word).unwrap_or(word.trim_start_matches('-'));
-            let origin = Origin { word, file };
-            if table::effect(FLAGS, name, "").is_none() {
-                if file.is_some() && find(self.command, name).is_none() {
-                    self.skip_unknown(origin, name);
-                    continue;
-                }
-                self.record_source(origin, name);
-                self.line.arguments.push(argument.clone());
-                continue;
-            }
-            // No command has positional arguments, so a word without dashes is a value.
-            let is_value = |next: &&OsString| {
-                next.to_str()
-                    .is_some_and(|next| !next.starts_with('-') || name.ends_with("-arg"))
-            };
-            value = value.or_else(|| rest.next_if(is_value)?.to_str());
-            self.flag(origin, name, value);
-        }
-    }
-
-    /// k3s skips the keys that it does not know, so files that are in use have collected some.
-    fn skip_unknown(&mut self, origin: Origin<'_>, name: &str) {
-        let flags = self.command.get_arguments().filter_map(clap::Arg::get_long);
-        let mut similar =
-            flags.filter(|flag| strsim::damerau_levenshtein(flag, name) <= MAX_TYPO_EDITS);
-        let why = match (find(&subcommand("server"), name), similar.next()) {
-            (Some(_), _) => "it is a setting of masters".to_owned(),
-            (None, Some(flag)) => format!("there is no such setting; did you mean {flag}?"),
-            (None, None) => "there is no such setting".to_owned(),
-        };
-        self.no_effect(origin, why);
-    }
-
-    /// Fails with everything that must change.
-    pub fn finish(mut self) -> Result<Line> {
-        // If there is only one, clap or the kubelet's settings report it, with more help.
-        let invalid = values::invalid(self.command, &self.line);
-        if self.errors.len() + invalid.len() > 1 {
-            self.errors.extend(invalid);
-        }
-        let separator = if self.errors.len() > 1 {
-            "change these settings:\n  "
+/// One sentence for each `--flag=value` whose value is invalid.
+fn invalid(command: &Command, line: &Line) -> Vec<String> {
+    let flags = describe(command);
+    let problem = |argument: &str| {
+        let (name, value) = split(argument.strip_prefix("--")?);
+        let (main, value) = (flags.find(name)?.name.as_str(), value?);
+        let flag = command
+            .get_arguments()
+            .find(|flag| flag.get_long() == Some(main))?;
+        let (what, why) = if name == "kubelet-arg" {
+            let (setting, text) = kubelet_config::split_argument(value);
+            let error = kubelet_config::check_argument(&setting, text, &LABEL_RULES).err()?;
+            (format!("{name} {setting}"), format!("{error:#}"))
         } else {
-            ""
+            (name.to_owned(), rejection(flag, value)?)
         };
-        ensure!(
-            self.errors.is_empty(),
-            "{separator}{}",
-            self.errors.join("\n  ")
-        );
-        Ok(self.line)
-    }
+        Some(match line.sources.get(name) {
+            Some(source) => format!("{what} ({source}): {why}"),
+            None => format!("--{what}: {why}"),
+        })
+    };
+    let arguments = line.arguments.iter().filter_map(|word| word.to_str());
+    arguments.filter_map(problem).collect()
+}
 
-    fn flag(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
-        if let ("disable", Some(items)) = (name, value) {
-            for item in items
-                .split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty())
-            {
-                let word = &format!("{} {item}", origin.word);
-                self.apply(FLAGS, Origin { word, ..origin }, name, Some(item));
-            }
-        } else if let Some((flag, value)) =
-            value.filter(|_| name == "kubelet-arg").and_then(identity)
-        {
-            self.set(origin, flag, Some(value));
-        } else if find(self.command, name).is_some() {
-            self.set(origin, name, value);
-        } else if !is_false(value)
-            || matches!(table::effect(FLAGS, name, ""), Some(Effect::Renamed(_)))
-        {
-            self.apply(FLAGS, origin, name, value);
-        }
-    }
-
-    fn apply(&mut self, rows: &[Row], origin: Origin<'_>, name: &str, value: Option<&str>) {
-        match table::effect(rows, name, value.unwrap_or("true")) {
-            None => self.apply(ANY_COMPONENT, origin, name, value),
-            Some(Effect::Same) => self.set(origin, name, value),
-            Some(Effect::Renamed(flag)) => self.set(origin, flag, value),
-            Some(Effect::Sets(flag)) => self.set(origin, split(flag).0, split(flag).1),
-            Some(Effect::Component(rows)) => {
-                match split(value.unwrap_or_default().trim_start_matches('-')) {
-                    ("", _) => self.errors.push(format!("{origin}: expected NAME=VALUE")),
-                    (name, value) => {
-                        let word = &format!("{} {name}", origin.word);
-                        // `name+=value` adds to the values that k3s sets itself, and Go's flags take `_` for `-`.
-                        self.apply(
-                            rows,
-                            Origin { word, ..origin },
-                            &name.trim_end_matches('+').replace('_', "-"),
-                            value.or(Some("true")),
-                        );
-                    }
-                }
-            }
-            Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref())
-            {
-                Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
-                Err(error) => self.errors.push(format!("{origin}: {error}")),
-            },
-            Some(Effect::FeatureGates) => self.feature_gates(origin, value.unwrap_or_default()),
-            Some(Effect::RuntimeConfig) => {
-                let why = "the default APIs of Kubernetes are served, and no others";
-                let mut items = value.unwrap_or_default().split(',').map(split);
-                // Alpha versions are off in any case.
-                if items.any(|(api, is_on)| is_false(is_on) && !api.contains("alpha")) {
-                    self.errors
-                        .push(format!("{origin}: {why}; deny an API with RBAC"))
-                } else {
-                    self.no_effect(origin, why)
-                }
-            }
-            Some(Effect::Needless(why)) => self.no_effect(origin, why),
-            Some(Effect::Refused(instead)) => self.errors.push(format!("{origin}: {instead}")),
-        }
-    }
-
-    fn feature_gates(&mut self, origin: Origin<'_>, list: &str) {
-        let rejections = feature_gates::rejections(list);
-        if rejections.is_empty() {
-            self.no_effect(origin, "these are the defaults");
-        }
-        for why in rejections {
-            if why.ends_the_start() {
-                self.errors.push(format!("{origin}: {why}"))
-            } else {
-                self.no_effect(origin, why)
-            }
-        }
-    }
-
-    fn no_effect(&mut self, origin: Origin<'_>, why: impl std::fmt::Display) {
-        let notice = format!("{origin} has no effect: {why}");
-        // Each item of a list is an argument of its own.
-        if !self.line.notices.contains(&notice) {
-            self.line.notices.push(notice);
-        }
-    }
-
-    /// Sets one of Xebec's flags.
-    fn set(&mut self, origin: Origin<'_>, name: &str, value: Option<&str>) {
-        let Some(flag) = find(self.command, name) else {
-            // As with k3s, all machines may share one file and one environment.
-            let is_shared = origin.file.is_some() || origin.word.starts_with("K3S_");
-            return match (find(&subcommand("server"), name), is_shared) {
-                (Some(_), true) => self.line.notices.push(format!(
-                    "{origin} has no effect: it is a setting of masters"
-                )),
-                (Some(_), false) => self
-                    .errors
-                    .push(format!("{origin}: this is a setting of masters; remove it")),
-                (None, _) => self.errors.push(format!("{origin}: {NO_SUCH_SETTING}")),
-            };
-        };
-        let bare = OsString::from(format!("--{name}"));
-        self.record_source(origin, name);
-        let is_switch = !flag.get_action().takes_values();
-        match value {
-            Some(_) if is_switch && is_false(value) => {
-                self.line.arguments.retain(|earlier| *earlier != bare)
-            }
-            Some(value) if !is_switch || boolean(value).is_err() => {
-                self.line.arguments.push(format!("--{name}={value}").into())
-            }
-            _ => self.line.arguments.push(bare),
-        }
-    }
-
-    fn record_source(&mut self, origin: Origin<'_>, name: &str) {
-        let source = if origin.word.trim_start_matches('-') == name {
-            origin.file.map(str::to_owned)
-        } else {
-            Some(origin.to_string())
-        };
-        self.line
-            .sources
-            .extend(source.map(|source| (name.to_owned(), source)));
-    }
+/// clap runs the parser of a value only as a part of a command.
+fn rejection(flag: &Arg, value: &str) -> Option<String> {
+    let alone = Arg::new("value")
+        .long("value")
+        .value_parser(flag.get_value_parser().clone())
+        .value_delimiter(flag.get_value_delimiter())
+        .ignore_case(flag.is_ignore_case_set());
+    let parsed = Command::new("xebec")
+        .arg(alone)
+        .try_get_matches_from(["xebec", &format!("--value={value}")]);
+    let error = parsed.err()?;
+    let choices = flag.get_possible_values();
+    let choices = Vec::from_iter(choices.iter().map(|choice| choice.get_name()));
+    Some(match error.source() {
+        Some(cause) => cause.to_string(),
+        None if choices.is_empty() => "the value is invalid".to_owned(),
+        None => format!("expected one of {}", choices.join(", ")),
+    })
 }

@@ -2,12 +2,10 @@
 
 use std::path::PathBuf;
 
+use admin::cluster::SHARED;
 use anyhow::{Context, Result};
 use clap::Args;
 use pki::KubeconfigFile;
-
-/// Where the copy goes if only its mode, group or server is given.
-pub const SHARED: &str = "/etc/xebec/admin.kubeconfig";
 
 #[derive(Args, Debug, Clone)]
 pub struct KubeconfigArgs {

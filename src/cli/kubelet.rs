@@ -1,356 +1,157 @@
-//! The kubelet's settings. One table gives Xebec's flags, `--kubelet-arg`, the fields of a KubeletConfiguration, and `/configz`.
-//!
-//! Later sources win: defaults, the file, the drop-in files, `--kubelet-arg`, Xebec's own flags. Every value is brought into the
-//! syntax of a flag first, so it has one parser.
-//!
-//! Upstream: `cmd/kubelet/app/options`, `pkg/kubelet/apis/config/validation`.
+//! The table's rows as flags of `xebec server` and `xebec agent`, and so as keys of their configuration file.
 
-mod file;
-mod flags;
-mod syntax;
-mod table;
-mod translate;
-mod unsupported;
-mod values;
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::LazyLock;
 
-pub(super) use values::size;
+use anyhow::Result;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use kubelet_config::{Flag, LabelRules, Settings, Sources, Syntax, flags};
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+const FILE: &str = "kubelet-config";
+const FOLDER: &str = "kubelet-config-dir";
+const ARGUMENT: &str = "kubelet-arg";
+const HEADING: &str = "Kubelet configuration";
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use node::{CpuManagerPolicy, KubeletConfig, RuntimeConfig, Signal, Thresholds, UnsafeSysctls};
-use serde_json::{Map, Value};
+pub const LABEL_RULES: LabelRules = LabelRules {
+    key_errors: api_machinery::qualified_name_errors,
+    value_errors: api_machinery::label_value_errors,
+    is_forbidden: admission::is_forbidden_node_label,
+};
 
-pub use flags::{KubeletFlags, list_text};
-use syntax::Syntax;
-pub use translate::translate;
+/// By flag. Clap wants texts that live for ever.
+static DEFAULTS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
+    let defaults = Settings::default();
+    let all = flags().map(|flag| (flag.name, flag.text(&defaults)));
+    all.filter(|(_, text)| !text.is_empty()).collect()
+});
 
-/// How alike two names must be for one to be suggested, as for clap's own flags.
-const SIMILAR: f64 = 0.8;
-
-/// A setting of the kubelet, or of k3s for its node.
-#[derive(Debug)]
-struct Row {
-    /// In a KubeletConfiguration, with dots between levels; empty if it has none.
-    field: &'static str,
-    /// The kubelet's flag; empty if it has none.
-    flag: &'static str,
-    syntax: Syntax,
-    effect: Effect,
-}
-
-#[derive(Debug)]
-enum Effect {
-    Sets(OwnFlag, Access),
-    /// Any value is accepted, and has no effect for this reason.
-    Needless(&'static str),
-    /// These values are what Xebec does. Others get this advice.
-    Only(&'static [&'static str], &'static str, Otherwise),
-}
-
-/// What another value than Xebec's own does to the start.
-#[derive(Debug, PartialEq, Eq)]
-enum Otherwise {
-    Warn,
-    /// To ignore it would be unsafe.
-    Refuse,
-}
-
-/// A flag of `xebec server` and `xebec agent`.
-#[derive(Debug)]
-struct OwnFlag {
-    name: &'static str,
-    value_name: &'static str,
-    help: &'static str,
-}
-
-/// Writes and reads a setting in the syntax of its flag.
-#[derive(Debug)]
-struct Access {
-    set: fn(&mut Settings, &str) -> Result<()>,
-    get: fn(&Settings) -> String,
-}
-
-impl Row {
-    fn all() -> impl Iterator<Item = &'static Row> + Clone {
-        let supported = table::SECTIONS.iter().flat_map(|(_, rows)| *rows);
-        supported.chain(unsupported::ROWS)
-    }
-
-    fn own_flag(&self) -> &'static str {
-        match &self.effect {
-            Effect::Sets(flag, _) => flag.name,
-            Effect::Needless(_) | Effect::Only(..) => "",
-        }
-    }
-}
-
-/// A value that somebody has given.
+/// The kubelet's flags, as clap has parsed them.
 #[derive(Debug, Clone)]
-struct Given {
-    row: &'static Row,
-    text: String,
-    /// Where, and by which name.
-    source: String,
-}
+pub struct KubeletFlags(Sources);
 
-impl Given {
-    /// Why Xebec cannot follow this value, if it is of a setting that has only one.
-    fn unsupported(&self) -> Option<String> {
-        let Effect::Only(accepted, advice, _) = &self.row.effect else {
-            return None;
-        };
-        let text = self.text.trim();
-        let word = values::switch(text).map_or_else(|_| text.into(), |on| on.to_string());
-        let is_it = |one: &&str| one.eq_ignore_ascii_case(text) || **one == word;
-        let except = accepted.first().map(|one| format!(", except as {one}"));
-        (!text.is_empty() && !accepted.iter().any(is_it))
-            .then(|| format!("not supported{}: {advice}", except.unwrap_or_default()))
-    }
-}
-
-/// What is said at the start about a setting that changes nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Notice {
-    AlreadySo(String),
-    Warning(String),
-}
-
-/// What all sources together say.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    pub config: KubeletConfig,
-    pub runtime: RuntimeConfig,
-    pub port: u16,
-    pub healthz_port: u16,
-    pub read_only_port: u16,
-    pub resolv_conf: Option<PathBuf>,
-    pub container_runtime_endpoint: Option<String>,
-    /// As written, and as understood.
-    pub allowed_unsafe_sysctls: (String, UnsafeSysctls),
-    pub local_storage_path: Option<PathBuf>,
-    merge_default_eviction_settings: bool,
-    notices: Vec<Notice>,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            config: KubeletConfig::default(),
-            runtime: RuntimeConfig::default(),
-            port: node::DEFAULT_KUBELET_PORT,
-            healthz_port: node::DEFAULT_HEALTHZ_PORT,
-            read_only_port: 0,
-            resolv_conf: None,
-            container_runtime_endpoint: None,
-            allowed_unsafe_sysctls: Default::default(),
-            local_storage_path: None,
-            merge_default_eviction_settings: false,
-            notices: Vec::new(),
-        }
-    }
-}
-
-impl Settings {
+impl KubeletFlags {
     /// Reads the files that the flags name, and applies all sources in their order.
-    pub fn resolve(flags: &KubeletFlags) -> Result<Self> {
-        let (mut path, mut folder) = (flags.file.clone(), flags.folder.clone());
-        let mut arguments = Vec::new();
-        for argument in &flags.arguments {
-            let (name, text) = split_argument(argument);
-            let source = format!("--kubelet-arg {name}");
-            match name.as_str() {
-                "config" => _ = path.get_or_insert(absolute(text).context(source)?),
-                "config-dir" => _ = folder.get_or_insert(absolute(text).context(source)?),
-                _ => add_argument(&mut arguments, &name, text).context(source)?,
-            }
-        }
-        let mut settings = Self::default();
-        let mut given = file::read(path.as_deref(), folder.as_deref(), &mut settings.notices)?;
-        given.extend(arguments);
-        given.extend(flags.own.iter().cloned());
-        let errors = given.iter().filter_map(|one| {
-            let error = settings.apply(one).err()?;
-            Some(format!("{}: {error:#}", one.source))
-        });
-        let errors = Vec::from_iter(errors);
-        ensure!(errors.is_empty(), errors.join("\n  "));
-        settings.complete(|field| given.iter().any(|one| one.row.field == field))?;
-        settings.validate()?;
-        Ok(settings)
-    }
-
-    fn apply(&mut self, given: &Given) -> Result<()> {
-        let (text, source) = (given.text.trim(), &given.source);
-        let notice = match &given.row.effect {
-            Effect::Sets(_, access) => return (access.set)(self, text),
-            Effect::Needless(why) => Notice::Warning(format!("{source} has no effect: {why}")),
-            Effect::Only(_, _, otherwise) => match given.unsupported() {
-                None => Notice::AlreadySo(format!("{source} is not needed: it is what Xebec does")),
-                Some(why) if *otherwise == Otherwise::Refuse => bail!(why),
-                Some(why) => Notice::Warning(format!("{source} has no effect: {why}")),
-            },
-        };
-        self.notices.push(notice);
-        Ok(())
-    }
-
-    /// Defaults that depend on other settings.
-    fn complete(&mut self, is_given: impl Fn(&str) -> bool) -> Result<()> {
-        let config = &mut self.config;
-        if self.merge_default_eviction_settings {
-            let (all, given) = (Thresholds::DEFAULT_HARD, config.eviction_hard.to_string());
-            config.eviction_hard = syntax::merge_pairs(all, &given, '<').parse()?;
-        }
-        let period = config.shutdown_grace_period;
-        if !is_given("shutdownGracePeriodCriticalPods") {
-            config.shutdown_grace_period_critical_pods = Duration::from_secs(period.as_secs() / 3);
-        }
-        if !config.shutdown_grace_period_by_pod_priority.is_empty() {
-            ensure!(
-                !is_given("shutdownGracePeriod") || period.is_zero(),
-                "set either shutdownGracePeriodByPodPriority or shutdownGracePeriod (--shutdown-grace-period), not both"
-            );
-        } else if period.is_zero() {
-            let line = "graceful node shutdown is off: shutdownGracePeriod is 0s";
-            self.notices.push(Notice::Warning(line.into()));
-        }
-        Ok(())
-    }
-
-    /// The rules that concern several settings.
-    fn validate(&self) -> Result<()> {
-        let config = &self.config;
-        let high = config.image_gc_high_threshold_percent;
-        let low = config.image_gc_low_threshold_percent;
-        ensure!(
-            low < high,
-            "imageGCLowThresholdPercent (--image-gc-low-threshold) {low} must be less than imageGCHighThresholdPercent (--image-gc-high-threshold) {high}"
-        );
-        let max_age = config.image_maximum_gc_age;
-        ensure!(
-            max_age.is_zero() || max_age > config.image_minimum_gc_age,
-            "imageMaximumGCAge (--image-maximum-gc-age) must be greater than imageMinimumGCAge (--minimum-image-ttl-duration)"
-        );
-        ensure!(
-            config.shutdown_grace_period_critical_pods <= config.shutdown_grace_period,
-            "shutdownGracePeriodCriticalPods (--shutdown-grace-period-critical-pods) is a part of shutdownGracePeriod (--shutdown-grace-period), and cannot be longer"
-        );
-        let periods = config.eviction_soft_grace_period.keys();
-        let with_period: Vec<Signal> = periods.filter_map(|name| name.parse().ok()).collect();
-        let mut soft = config.eviction_soft.signals();
-        ensure!(
-            soft.all(|signal| with_period.contains(&signal)),
-            "each signal of evictionSoft (--eviction-soft) needs a time in evictionSoftGracePeriod (--eviction-soft-grace-period)"
-        );
-        ensure!(
-            config.cpu_manager_policy == CpuManagerPolicy::Static
-                || config.cpu_manager_policy_options == Default::default(),
-            "cpuManagerPolicyOptions (--cpu-manager-policy-options) needs --cpu-manager-policy=static"
-        );
-        Ok(())
-    }
-
-    /// Says which of the given settings change nothing, and why.
-    pub fn log_notices(&self) {
-        for notice in &self.notices {
-            match notice {
-                Notice::AlreadySo(line) => tracing::info!("{line}"),
-                Notice::Warning(line) => tracing::warn!("{line}"),
-            }
-        }
-    }
-
-    /// The notices that are logged as warnings.
-    pub fn warnings(&self) -> impl Iterator<Item = &str> {
-        self.notices.iter().filter_map(|notice| match notice {
-            Notice::Warning(line) => Some(line.as_str()),
-            Notice::AlreadySo(_) => None,
-        })
-    }
-
-    /// The fields of a KubeletConfiguration that take effect. As in Go, empty ones are left out.
-    pub fn fields(&self) -> Map<String, Value> {
-        let fields = Row::all().filter_map(|row| {
-            let Effect::Sets(_, access) = &row.effect else {
-                return None;
-            };
-            let text = (access.get)(self);
-            let is_shown = !row.field.is_empty() && !text.is_empty();
-            is_shown.then(|| match row.field.split_once('.') {
-                Some((outer, inner)) => (
-                    outer.to_owned(),
-                    serde_json::json!({inner: row.syntax.json(&text)}),
-                ),
-                None => (row.field.to_owned(), row.syntax.json(&text)),
-            })
-        });
-        fields.collect()
+    pub fn resolve(&self) -> Result<Settings> {
+        Settings::resolve(&self.0, &LABEL_RULES)
     }
 }
 
-/// The name and the value of a `--kubelet-arg`. Go's flags take `_` for `-`.
-pub fn split_argument(argument: &str) -> (String, &str) {
-    let (name, text) = argument.split_once('=').unwrap_or((argument, "true"));
-    (name.trim().trim_start_matches('-').replace('_', "-"), text)
-}
-
-/// Whether a `--kubelet-arg` is valid on its own. The files that it names are not read.
-pub fn check_argument(name: &str, text: &str) -> Result<()> {
-    let mut given = Vec::new();
-    if !matches!(name, "config" | "config-dir") {
-        add_argument(&mut given, name, text)?;
-    }
-    given
-        .iter()
-        .try_for_each(|one| Settings::default().apply(one))
-}
-
-/// As with the kubelet, a flag of pairs that is given again adds to them.
-fn add_argument(all: &mut Vec<Given>, name: &str, text: &str) -> Result<()> {
-    let names = |row: &'static Row| [row.flag, row.own_flag()];
-    let Some(row) = Row::all().find(|row| !name.is_empty() && names(row).contains(&name)) else {
-        let of_file = Row::all().find(|row| !name.is_empty() && row.field == name);
-        match of_file.map(|row| names(row).into_iter().find(|flag| !flag.is_empty())) {
-            Some(Some(flag)) => bail!("this is a field of the file; its flag is {flag}"),
-            Some(None) => bail!("this can only be set in the file of --kubelet-config"),
-            None => return Err(unknown("flag", name, Row::all().flat_map(names))),
-        }
+fn argument(flag: Flag) -> Arg {
+    let argument = Arg::new(flag.name).long(flag.name).help(flag.help);
+    let argument = argument.value_name(flag.value_name);
+    let default = DEFAULTS.get(flag.name).map(String::as_str);
+    let check = move |text: &str| -> Result<String> {
+        flag.check(text, &LABEL_RULES)?;
+        Ok(text.to_owned())
     };
-    if matches!((row.syntax, &row.effect), (Syntax::Path, Effect::Sets(..))) && !text.is_empty() {
-        absolute(text)?;
+    match flag.syntax {
+        Syntax::Switch => argument
+            .value_parser(kubelet_config::switch)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true"),
+        Syntax::Labels | Syntax::Taints => argument
+            .value_parser(check)
+            .action(ArgAction::Append)
+            .value_delimiter(','),
+        // Not text, so that the configuration file's `10_250` is a number.
+        Syntax::Number => argument
+            .value_parser(move |text: &str| check(text).map(drop))
+            .allow_negative_numbers(true)
+            .default_values(default),
+        _ => argument.value_parser(check).default_values(default),
     }
-    let earlier = all.iter_mut().find(|one| std::ptr::eq(one.row, row));
-    match (earlier, row.syntax) {
-        (Some(earlier), Syntax::Pairs(sign)) => {
-            earlier.text = syntax::merge_pairs(&earlier.text, text, sign);
-        }
-        _ => all.push(Given {
-            row,
-            text: text.to_owned(),
-            source: format!("--kubelet-arg {name}"),
-        }),
-    }
-    Ok(())
 }
 
-/// An installed service starts in another directory than `xebec install`.
-fn absolute(path: &str) -> Result<PathBuf> {
-    ensure!(Path::new(path).is_absolute(), "the path must be absolute");
-    Ok(path.into())
+impl Args for KubeletFlags {
+    fn augment_args(mut command: Command) -> Command {
+        for flag in flags() {
+            command = command.arg(argument(flag).help_heading(flag.heading));
+        }
+        let flag = |name: &'static str| Arg::new(name).long(name).help_heading(HEADING);
+        let path = |name: &'static str| flag(name).value_parser(value_parser!(PathBuf));
+        command.args([
+            path(FILE).value_name("FILE").help(
+                "KubeletConfiguration file, in YAML or JSON. Drop-in files, --kubelet-arg and the other flags take precedence, in this order",
+            ),
+            path(FOLDER)
+                .value_name("DIR")
+                .default_value(kubelet_config::DEFAULT_FOLDER)
+                .help("Drop-in directory: its *.conf files are merged into the KubeletConfiguration in the order of their names"),
+            flag(ARGUMENT)
+                .value_name("NAME=VALUE")
+                .action(ArgAction::Append)
+                .allow_hyphen_values(true)
+                .help("A flag of the kubelet, as for k3s. One that has no effect is logged; one that would be unsafe to ignore is an error. May be repeated"),
+        ])
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
 }
 
-fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>) -> anyhow::Error {
-    let name = name.to_lowercase();
-    let scored = known.map(|known| (strsim::jaro(&name, &known.to_lowercase()), known));
-    match scored.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        Some((score, known)) if score >= SIMILAR => {
-            anyhow!("the kubelet has no such {what}; did you mean {known}?")
+impl FromArgMatches for KubeletFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = |name: &str| {
+            let is_given = matches.value_source(name) == Some(ValueSource::CommandLine);
+            let all = matches.get_raw(name).filter(|_| is_given);
+            all.into_iter().flatten()
+        };
+        let texts = |name: &str| -> Vec<String> {
+            let texts = given(name).map(|text| text.to_string_lossy().into_owned());
+            texts.collect()
+        };
+        let mut own = Vec::new();
+        for flag in flags() {
+            own.extend(texts(flag.name).into_iter().map(|text| (flag, text)));
         }
-        _ => anyhow!("the kubelet has no such {what}; remove it"),
+        Ok(Self(Sources {
+            file: given(FILE).next().map(PathBuf::from),
+            folder: given(FOLDER).next().map(PathBuf::from),
+            arguments: texts(ARGUMENT),
+            own,
+        }))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    #[command(args_override_self = true)]
+    struct Line {
+        #[command(flatten)]
+        flags: KubeletFlags,
+    }
+
+    #[test]
+    fn only_the_flags_that_were_given_reach_the_settings() {
+        let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.flags.0);
+        let line = "xebec --pod-max-pids -1 --seccomp-default=false --node-label a=1,b=2 --kubelet-arg --v=2 --selinux";
+        let sources = parse(line).unwrap();
+        let own = sources
+            .own
+            .iter()
+            .map(|(flag, text)| format!("{}={text}", flag.name));
+        assert_eq!(
+            Vec::from_iter(own).join(" "),
+            "node-label=a=1 node-label=b=2 seccomp-default=false pod-max-pids=-1 selinux=true"
+        );
+        assert_eq!(sources.arguments, ["--v=2"]);
+        assert_eq!(sources.folder, None);
+        for invalid in ["xebec --max-pods many", "xebec --node-label a=b!"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+}

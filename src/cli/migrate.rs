@@ -1,10 +1,9 @@
-//! The flags of `xebec migrate`, and the translation of single settings for it.
+//! The flags of `xebec migrate`.
 
-use clap::{Args, Command, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
+use cluster_import::migrate::addons::Addon;
 
 use super::ClusterArgs;
-pub use super::k3s::long_name;
-use super::k3s::{Environment, Translation};
 
 #[derive(Args, Debug, Clone)]
 pub struct MigrateArgs {
@@ -54,7 +53,6 @@ pub struct MachineArgs {
     pub flags: Vec<String>,
 }
 
-/// In the order in which they are retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OldAddon {
     MetricsServer,
@@ -64,32 +62,14 @@ pub enum OldAddon {
     KubeProxy,
 }
 
-/// What becomes of old settings.
-#[derive(Default)]
-pub struct Translated {
-    /// Flags of Xebec, each as `--name` or `--name=value`.
-    pub flags: Vec<String>,
-    pub notes: Vec<String>,
-    pub unsupported: Vec<String>,
-}
-
-impl Translated {
-    /// Adds what one flag of k3s means to `command`. `source` is the place that messages name.
-    pub fn add_k3s(&mut self, command: &Command, source: &str, name: &str, value: &str) {
-        let mut translation = Translation::new(command, &Environment::new());
-        translation.add(&[format!("--{name}={value}").into()], Some(source));
-        let line = match translation.finish() {
-            Ok(line) => line,
-            Err(error) => return self.unsupported.push(error.to_string()),
-        };
-        self.notes.extend(line.notices);
-        let flags = line.arguments.iter().map(|flag| flag.to_string_lossy());
-        self.flags.extend(flags.map(String::from));
+impl From<OldAddon> for Addon {
+    fn from(addon: OldAddon) -> Self {
+        match addon {
+            OldAddon::MetricsServer => Self::MetricsServer,
+            OldAddon::Servicelb => Self::Servicelb,
+            OldAddon::LocalPath => Self::LocalPath,
+            OldAddon::Coredns => Self::Coredns,
+            OldAddon::KubeProxy => Self::KubeProxy,
+        }
     }
-}
-
-/// The name without its dashes, and the value, which is `true` for a switch.
-pub fn split_flag(flag: &str) -> (&str, &str) {
-    let flag = flag.trim_start_matches('-');
-    flag.split_once('=').unwrap_or((flag, "true"))
 }

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use clap::Args;
 use cluster_settings::{CRON_TIME_ZONE, ClusterSettings, Values, joined};
+use machine::Search;
 use masters::settings;
 
 use super::{AgentArgs, Component, ServerArgs, host_name};
-use crate::machine::{self, Search};
 
 /// Flags of `xebec server` that hold for the whole cluster.
 #[derive(Args, Debug, Clone)]

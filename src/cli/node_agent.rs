@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use kubelet_config::Settings;
 use node::AgentConfig;
 
-use super::kubelet::{KubeletFlags, Settings};
+use super::kubelet::KubeletFlags;
 use super::network::Addresses;
 
 /// Flags of the node agent.
@@ -42,7 +43,7 @@ pub struct NodeArgs {
     #[arg(
         long,
         value_name = "FILE",
-        default_value = crate::service::OFFLINE_KEY,
+        default_value = machine::service::OFFLINE_KEY,
         requires = "offline_start"
     )]
     pub offline_key_file: PathBuf,
@@ -56,7 +57,7 @@ pub struct NodeArgs {
 impl NodeArgs {
     /// Reads the kubelet's settings from all their sources.
     pub fn resolve(&mut self) -> anyhow::Result<()> {
-        self.kubelet = Settings::resolve(&self.kubelet_flags)?;
+        self.kubelet = self.kubelet_flags.resolve()?;
         Ok(())
     }
 
@@ -74,14 +75,11 @@ impl NodeArgs {
         config.interface.clone_from(&self.network_interface);
         config.proxy_metrics_address =
             Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
-        config.second_address = crate::machine::second_address;
+        config.second_address = machine::second_address;
         config.read_static_pod = crate::static_pods::read;
         config.cadvisor_port = self.cadvisor_port;
         config.proxy_healthz_port = self.proxy_healthz_port;
-        config.proxy_mode = match self.proxy_mode {
-            ProxyMode::Nftables => node::ProxyMode::Nftables,
-            ProxyMode::Iptables => node::ProxyMode::Iptables,
-        };
+        config.proxy_mode = self.proxy_mode.into();
         config.self_fence = self.self_fence;
         config.offline_key_file = self.offline_start.then(|| self.offline_key_file.clone());
     }
@@ -106,4 +104,13 @@ impl NodeArgs {
 pub enum ProxyMode {
     Nftables,
     Iptables,
+}
+
+impl From<ProxyMode> for node::ProxyMode {
+    fn from(mode: ProxyMode) -> Self {
+        match mode {
+            ProxyMode::Nftables => Self::Nftables,
+            ProxyMode::Iptables => Self::Iptables,
+        }
+    }
 }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches};
+use flag_sources::config_file::Configuration;
+use flag_sources::etcd::{KnownFlags, Line};
+use flag_sources::k3s::{self, Environment, Translation};
+use machine::service::Service;
 
-use super::etcd_line::Line;
+use super::flags::describe;
 use super::install::{CheckArgs, InstallArgs, Role, settings};
-use super::k3s::{self, Environment, Translation};
-use super::known_flags::KnownFlags;
 use super::{Cli, Command, help};
-use crate::config_file::Configuration;
-use crate::service::Service;
 
 const STORE: &str = "store";
 const K3S_CONFIG: &str = "/etc/rancher/k3s/config.yaml";
@@ -182,10 +182,10 @@ fn gather(
     file: Option<Configuration<'_>>,
     arguments: &[OsString],
 ) -> Result<k3s::Line> {
-    let command = subcommand(service.role);
-    let mut translation = Translation::new(&command, environment);
+    let role = super::k3s::role(service.role);
+    let mut translation = Translation::new(&role, environment);
     for (source, flags) in file
-        .map(|file| file.flags(&command))
+        .map(|file| file.flags(&role.flags))
         .transpose()?
         .unwrap_or_default()
     {
@@ -244,7 +244,7 @@ fn parse_store(
     arguments: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Cli> {
-    let known = KnownFlags::of(&subcommand(STORE));
+    let known = KnownFlags::of(describe(&subcommand(STORE)));
     let mut arguments = arguments.into_iter();
     let mut expanded: Vec<OsString> = arguments.by_ref().take(2).collect();
     let line = Line::read(&known, arguments, environment)?;

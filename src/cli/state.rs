@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args, ValueEnum};
+use flag_sources::etcd::feature_gates::{self, FeatureGate};
 use raft_store::AutoCompaction;
-
-use super::feature_gates::{self, FeatureGate};
 
 #[derive(Args, Debug, Clone)]
 pub struct QuotaArgs {

@@ -1,9 +1,9 @@
 //! Flags of `xebec token`.
 
 use clap::{Args, Subcommand, ValueEnum};
+use masters::join_token::Role;
 
 use super::ClusterArgs;
-use crate::join_token::Role;
 
 /// `xebec token`.
 #[derive(Args, Debug, Clone)]

@@ -35,6 +35,18 @@ pub struct ReportArgs {
     pub pod_logs: bool,
 }
 
+impl ReportArgs {
+    pub fn options(self) -> admin::report::Options {
+        admin::report::Options {
+            cluster: self.scope.cluster.access(),
+            namespace: self.scope.namespace,
+            file: self.file,
+            log_files: self.log_file,
+            pod_logs: self.pod_logs,
+        }
+    }
+}
+
 /// What both look at.
 #[derive(Args, Debug, Clone)]
 pub struct ScopeArgs {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use installer::upgrade::Options;
 
 use super::ClusterArgs;
 use super::node_loss::time;
@@ -44,4 +45,21 @@ pub struct UpgradeArgs {
     pub force: bool,
     #[command(flatten)]
     pub cluster: ClusterArgs,
+}
+
+impl UpgradeArgs {
+    pub fn options(self) -> Options {
+        Options {
+            cluster: self.cluster.access(),
+            files: self.files,
+            rollback: self.rollback,
+            dry_run: self.dry_run,
+            ssh: self.ssh,
+            skip: self.skip,
+            timeout: self.timeout,
+            settle: self.settle,
+            no_snapshot: self.no_snapshot,
+            force: self.force,
+        }
+    }
 }

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use machine::Search;
 
 use super::{DATA_DIR, LogArgs, host_name};
-use crate::machine::{self, Search};
 
 #[derive(Args, Debug, Clone)]
 #[command(args_override_self = true)]

@@ -8,15 +8,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use health::Health;
+use machine::data_disk::DataDisk;
+use machine::health_socket;
+use machine::process::{self, StopSignals, notify_ready, notify_stopping};
+use machine::service::Service;
+use masters::data_dir;
+use masters::join_token::Token;
 use node::{AgentConfig, EnrollConfig, Enrolled, TokenSource};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::AgentArgs;
-use crate::data_disk::DataDisk;
-use crate::join_token::Token;
-use crate::process::{self, StopSignals, notify_ready, notify_stopping};
-use crate::service::Service;
-use crate::{data_dir, health_socket, logging, machine};
+use crate::logging;
 
 pub async fn run(args: AgentArgs) -> Result<()> {
     logging::init(&args.log)?;

@@ -1,170 +1,82 @@
-//! `xebec check`: preflight checks for this machine's role, each failure with the command that fixes it. Changes nothing.
-//!
-//! Upstream: `cmd/kubeadm/app/preflight`.
+//! `xebec check`: gives the preflight checks the flags of a role, and what a start would say of them.
 
-mod firewall;
-mod master;
-mod network;
-mod ports;
-mod token;
+use std::net::{IpAddr, Ipv4Addr};
 
-use anyhow::{Result, ensure};
-use file_util::disk_space::DiskSpace;
+use installer::check::{Listener, Options};
 use node::PreflightFailure;
 
 use crate::cli::install::Role;
-use crate::cli::node_agent::ProxyMode;
-use crate::masters::pre_shared::WEAKNESS_FIX;
+use crate::cli::network::Addresses;
 
-pub(super) use master::responds as master_responds;
-
-/// For the datastore with its reserve, and a few images.
-const MIN_FREE_BYTES: u64 = 1 << 30;
-
-type Check = fn(&Role) -> Vec<PreflightFailure>;
-
-const CHECKS: [(&str, Check); 10] = [
-    ("programs", programs),
-    ("kernel", kernel),
-    ("name", node_name),
-    ("kubelet", kubelet),
-    ("registries", registries),
-    ("address", address),
-    ("ports", ports::check),
-    ("firewall", firewall::check),
-    ("disk", disk),
-    ("security", security),
-];
-
-/// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
-pub async fn report(role: &Role, all: bool) -> Result<()> {
-    report_some(role, all, |_| true).await
-}
-
-/// The same for the checks whose names count.
-pub async fn report_some(role: &Role, all: bool, counts: fn(&str) -> bool) -> Result<()> {
-    let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(role))).into();
-    found.push(("network", network::check(role).await));
-    if let Some(url) = role.master() {
-        let master =
-            master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
-        let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
-        found.push(("master", master));
-        if let Some(token) = role.token().filter(|_| can_join) {
-            found.push(("token", token::check(role, url, token).await));
-        }
-    }
-    if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
-        found.push((
-            "token",
-            vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)],
-        ));
-    }
-    let mut errors = Vec::new();
-    for (name, lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
-        if all && lacks.is_empty() {
-            println!("ok       {name}");
-        }
-        errors.extend(lacks.iter().any(|lack| lack.is_fatal).then_some(name));
-        for PreflightFailure {
-            is_fatal,
-            what,
-            fix,
-        } in lacks
-        {
-            let level = if is_fatal { "ERROR" } else { "warning" };
-            println!("{level:8} {name}: {what}\n         fix: {fix}");
-        }
-    }
-    ensure!(
-        errors.is_empty(),
-        "this machine is not ready: {}",
-        errors.join(", ")
-    );
-    Ok(())
-}
-
-fn programs(role: &Role) -> Vec<PreflightFailure> {
-    role.node().map_or_else(Vec::new, |node| {
-        node::check_programs(
-            node.kubelet.container_runtime_endpoint.is_none(),
-            node.proxy_mode == ProxyMode::Iptables,
-        )
-    })
-}
-
-fn kernel(role: &Role) -> Vec<PreflightFailure> {
-    role.node().map_or_else(Vec::new, |_| node::check_kernel())
-}
-
-/// A Node whose name the API rejects would never register.
-fn node_name(role: &Role) -> Vec<PreflightFailure> {
-    let given = match role {
-        Role::Server(args) if !args.disable_agent => &args.node_name,
-        Role::Agent(args) => &args.node_name,
-        _ => return Vec::new(),
-    };
-    let what = match given.clone().map_or_else(crate::machine::node_name, Ok) {
-        Ok(name) if api_machinery::dns_subdomain_errors(&name).is_empty() => return Vec::new(),
-        Ok(name) => format!("{name:?} is not a valid name for a Node"),
-        Err(error) => format!("{error:#}"),
-    };
-    let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
-    vec![PreflightFailure::fatal(what, fix)]
-}
-
-fn kubelet(role: &Role) -> Vec<PreflightFailure> {
-    let warnings = role
-        .node()
-        .into_iter()
-        .flat_map(|node| node.kubelet.warnings());
-    Vec::from_iter(
-        warnings.map(|what| PreflightFailure::warning(what, "change or remove that setting")),
-    )
-}
-
-fn registries(role: &Role) -> Vec<PreflightFailure> {
-    let kubelet = role.node().map(|node| &node.kubelet);
-    let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none())
-    else {
-        return Vec::new();
-    };
-    let found = node::check_registries(kubelet.runtime.private_registry.as_deref());
-    let errors = found
-        .errors
-        .into_iter()
-        .map(|what| PreflightFailure::fatal(what, "correct the file"));
-    let warnings = found
-        .warnings
-        .into_iter()
-        .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
-    errors.chain(warnings).collect()
-}
-
-fn address(role: &Role) -> Vec<PreflightFailure> {
-    let (flag, is_given) = match role {
+pub fn options(role: &Role) -> Options {
+    let (advertise_address, node_ip, settings) = match role {
         Role::Server(args) => (
-            "--advertise-address",
-            args.advertise_address.is_some() || !args.bind_address.is_unspecified(),
+            machine::fixed_address(args.advertise_address, args.bind_address),
+            args.node_ip.as_ref(),
+            args.expected_settings().ok(),
         ),
-        Role::Agent(args) => ("--node-ip", args.node_ip.is_some()),
-        Role::Witness(args) => ("--advertise-address", args.advertise_address.is_some()),
+        Role::Agent(args) => (
+            None,
+            args.node_ip.as_ref(),
+            node::saved_settings(&args.data_dir.join("agent")),
+        ),
+        Role::Witness(args) => (args.advertise_address, None, None),
     };
-    if let Role::Server(args) = role
-        && let Err(error) = super::server::check_addresses(args)
-    {
-        return vec![PreflightFailure::fatal(
-            format!("{error:#}"),
-            "correct the flag",
-        )];
+    let (optional_listeners, address_error) = match role {
+        Role::Server(args) => {
+            let ports = args.metrics.ports().into_iter();
+            let ports = ports.map(|(whose, port)| (whose.flag(), args.bind_address, port));
+            (ports.collect(), super::server::check_addresses(args).err())
+        }
+        Role::Agent(_) | Role::Witness(_) => (Vec::new(), None),
+    };
+    Options {
+        role: role.options(),
+        advertise_address,
+        node_ip: node_ip.map(Addresses::primary),
+        address_search: role.address_search(),
+        settings,
+        listeners: listeners(role),
+        optional_listeners,
+        address_error,
+        security: security(role),
     }
-    if is_given || role.address_search().find().is_some() {
-        return Vec::new();
+}
+
+/// Flag, address and port of each TCP listener.
+fn listeners(role: &Role) -> Vec<Listener> {
+    let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
+    let mut ports = Vec::new();
+    if let Role::Server(args) = role {
+        let own = machine::fixed_address(args.advertise_address, args.bind_address);
+        let own = own.or_else(|| args.address_search().find()).unwrap_or(any);
+        ports.extend([
+            ("https-port", args.bind_address, args.https_port),
+            ("store-peer-port", own, args.store_peer_port),
+            ("store-client-port", own, args.store_client_port),
+        ]);
     }
-    vec![PreflightFailure::fatal(
-        "there is neither a default route nor exactly one address",
-        format!("add {flag} IP"),
-    )]
+    if let Role::Witness(args) = role {
+        let own = args
+            .advertise_address
+            .or_else(|| args.address_search().find());
+        ports.push(("store-peer-port", own.unwrap_or(any), args.store_peer_port));
+    }
+    if let Some(node) = role.node() {
+        ports.extend([
+            ("kubelet-port", any, node.kubelet.port),
+            (
+                "healthz-port",
+                Ipv4Addr::LOCALHOST.into(),
+                node.kubelet.healthz_port,
+            ),
+            ("read-only-port", any, node.kubelet.read_only_port),
+            ("cadvisor-port", any, node.cadvisor_port),
+            ("proxy-healthz-port", any, node.proxy_healthz_port),
+        ]);
+    }
+    ports.retain(|(.., port)| *port != 0);
+    ports
 }
 
 fn security(role: &Role) -> Vec<PreflightFailure> {
@@ -194,18 +106,4 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
         Err(error) => found.push(failure(error)),
     }
     found
-}
-
-fn disk(role: &Role) -> Vec<PreflightFailure> {
-    let mut folders = role.data_dir().ancestors();
-    let disk = folders.find_map(|folder| DiskSpace::of(folder).ok());
-    let free = disk.map(|disk| disk.bytes.available);
-    Vec::from_iter(free.filter(|free| *free < MIN_FREE_BYTES).map(|free| {
-        let what = format!(
-            "{} has only {} MiB free",
-            role.data_dir().display(),
-            free >> 20
-        );
-        PreflightFailure::warning(what, "free up space, or add --data-dir DIR")
-    }))
 }

@@ -4,14 +4,16 @@ mod wanted;
 
 use std::time::Duration;
 
+use admin::member;
 use anyhow::{Context, Result, bail};
 use clap::CommandFactory;
 use clap_complete::Shell;
-use http::{Request, header::ACCEPT};
+use http::Request;
+use http::header::ACCEPT;
 use kube::Client;
 use serde_json::Value;
 
-use super::{ExitStatus, member};
+use super::ExitStatus;
 use crate::cli::Cli;
 use wanted::{Question, Wanted};
 

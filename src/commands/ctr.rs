@@ -4,10 +4,9 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use machine::service::Service;
 
 use crate::cli::install::ClientArgs;
-use crate::machine;
-use crate::service::Service;
 
 /// Becomes `client`, which comes from `source`; returns only if it cannot.
 pub fn run(client: &str, source: &str, args: ClientArgs) -> Result<()> {

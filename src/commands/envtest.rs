@@ -5,14 +5,14 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use cluster_settings::{ClusterSettings, Values};
+use machine::process::{self, StopSignals};
 use pki::KeyPairFiles;
 use test_cluster::envtest::etcd::{self, DataDir};
 use test_cluster::envtest::{assets, parent_ended};
 use test_cluster::{Cluster, Options, State};
 
 use crate::cli::envtest::{ApiServerArgs, EnvtestArgs, EtcdArgs};
-use crate::process::StopSignals;
-use crate::{allocator, logging, machine, process};
+use crate::{allocator, logging};
 
 pub fn print_folder(args: &EnvtestArgs) -> Result<()> {
     println!(

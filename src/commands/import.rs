@@ -7,16 +7,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use cluster_import::{Converter, Credentials, EncryptionConfig, Report};
+use cluster_import::{Converter, Credentials, EncryptionConfig, KUBEADM_PKI, Report};
 use file_util::text_file;
+use masters::Put;
 
 use super::local_master::LocalMaster;
 use crate::cli::import::ImportArgs;
-use crate::masters::{self, Put};
 use progress::Progress;
 use source::Source;
-
-pub(super) const KUBEADM_PKI: &str = "/etc/kubernetes/pki";
 
 pub fn run(args: &ImportArgs) -> Result<()> {
     let file = args.file.as_ref().map(|file| file.display().to_string());
@@ -48,7 +46,7 @@ fn import(args: &ImportArgs) -> Result<()> {
         if credentials.is_k3s {
             given.insert(
                 cluster_settings::CRON_TIME_ZONE.into(),
-                crate::machine::time_zone(),
+                machine::time_zone(),
             );
         }
         let settings = survey.conclude(&credentials, &given)?;

@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use installer::install;
+use machine::service::{Service, State};
+use masters::backups::Bucket;
+use masters::backups::continuous::Archive;
+use masters::data_dir;
 
-use super::install;
-use crate::backups::Bucket;
-use crate::backups::continuous::Archive;
+use crate::cli;
 use crate::cli::s3::S3Args;
-use crate::cli::{self, Command, DATA_DIR, ServerArgs};
-use crate::service::{Service, State};
-use crate::{data_dir, machine};
+use crate::cli::{Command, DATA_DIR, ServerArgs};
 
 pub struct LocalMaster {
     pub data_dir: PathBuf,

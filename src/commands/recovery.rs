@@ -6,19 +6,19 @@ mod settings;
 
 use std::path::{Path, PathBuf};
 
+use admin::cluster::ClusterAccess;
+use admin::token;
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
+use masters::Restore;
+use masters::join_token::{JoinToken, Role, Token};
 use tokio::task::spawn_blocking;
 
 use super::local_master::LocalMaster;
 use super::snapshot::restore_moment;
-use super::token;
 use crate::cli::continuous_backup::MomentArgs;
 use crate::cli::recovery::{RecoveryArgs, RecoveryCommand};
 use crate::cli::s3::S3Args;
-use crate::cli::{ClusterArgs, TokenRole};
-use crate::join_token::{JoinToken, Role, Token};
-use crate::masters::{self, Restore};
 
 /// How long the token lasts that a rejoin makes: a master that is not installed is started by hand.
 const TOKEN_TTL: &str = "1h";
@@ -28,7 +28,7 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
     match args.command {
         RecoveryCommand::Settings(args) => return settings::run(args).await,
         RecoveryCommand::Promote => {
-            return settings::promote(&ClusterArgs::at(&find()?.data_dir)).await;
+            return settings::promote(&ClusterAccess::at(&find()?.data_dir)).await;
         }
         RecoveryCommand::Restore {
             file,
@@ -175,12 +175,12 @@ Some(Token::PreShared(token)) => masters::pre_shared::exchange(&url, Role::Serve
 }
 
 async fn make_token(data_dir: &Path, url: &str) -> Result<JoinToken> {
-    let cluster = ClusterArgs::at(data_dir);
+    let cluster = ClusterAccess::at(data_dir);
     let client = cluster.client_of(url).await?;
     token::create(
         &cluster,
         client,
-        TokenRole::Server,
+        Role::Server,
         TOKEN_TTL,
         "xebec cluster rejoin",
     )

@@ -4,17 +4,20 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use admin::cluster::ClusterAccess;
+use admin::token;
 use anyhow::{Context, Result, anyhow, ensure};
 use api_server::{InflightLimits, SecurityOptions};
 use cluster_settings::{ClusterSettings, Values};
 use file_util::atomic_file;
+use machine::health_socket;
+use masters::join_token::Role;
 use test_cluster::command::{self, Signals};
 use test_cluster::{Cluster, Options, RealNode, State, real_node};
 
-use super::token;
 use crate::cli::run::{RunArgs, TestNodeArgs};
-use crate::cli::{ClusterArgs, LogArgs, LogFormat, TokenRole};
-use crate::{allocator, health_socket, logging, machine};
+use crate::cli::{LogArgs, LogFormat};
+use crate::{allocator, logging};
 
 /// So many nodes fit into the default range of pod addresses.
 const NODES_IN_DEFAULT_RANGE: u16 = 256;
@@ -85,15 +88,15 @@ async fn start(
         cluster.finish_start(&names, awaited).await?;
         return Ok(cluster.kubeconfig());
     };
-    let access = ClusterArgs {
+    let access = ClusterAccess {
         kubeconfig: Some(cluster.kubeconfig()),
         is_pinned: true,
-        ..ClusterArgs::default()
+        ..ClusterAccess::default()
     };
     let token = token::create(
         &access,
         access.client().await?,
-        TokenRole::Agent,
+        Role::Agent,
         "1h",
         "xebec run",
     )

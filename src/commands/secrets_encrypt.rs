@@ -11,7 +11,7 @@ const PATH: &str = "/xebec/secrets-encryption";
 const PLAIN: &str = "identity";
 
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {
-    let client = args.cluster.client().await?;
+    let client = args.cluster.access().client().await?;
     let (request, failed) = match args.command {
         SecretsEncryptCommand::Status => (
             http::Request::get(PATH),

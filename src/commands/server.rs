@@ -23,6 +23,11 @@ use etcd_api::{Front, Options};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use health::Health;
+use machine::data_disk::DataDisk;
+use machine::health_socket;
+use machine::process::{self, StopSignals, notify_ready, notify_stopping};
+use machine::service::Service;
+use masters::{EmbeddedStore, backups, data_dir, fence_of_term, settings};
 use pki::{Pki, StoreTls};
 use raft_store::Store;
 use tokio::sync::watch;
@@ -31,12 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::security::Security;
 use crate::cli::{Component, ServerArgs};
-use crate::data_disk::DataDisk;
-use crate::embedded_store::{EmbeddedStore, fence_of_term};
-use crate::masters::{self, settings};
-use crate::process::{self, StopSignals, notify_ready, notify_stopping};
-use crate::service::Service;
-use crate::{backups, data_dir, health_socket, logging, machine};
+use crate::logging;
 use lifetime::Lifetime;
 
 /// What the flags leave open, found out.
@@ -374,7 +374,7 @@ fn watch_masters(
     lifetime: &Lifetime,
 ) -> control_plane::LivingMasters {
     let living = masters::watch_heartbeats(store.clone(), health);
-    let record = super::cluster::record_masters(args.data_dir.clone(), living.clone());
+    let record = admin::cluster::record_masters(args.data_dir.clone(), living.clone());
     lifetime
         .tasks
         .spawn(lifetime.shutdown.clone().run_until_cancelled_owned(record));

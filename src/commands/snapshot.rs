@@ -10,18 +10,17 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::TryStreamExt;
-use masters::copy;
+use machine::service::Service;
+use masters::{backups, copy};
 use raft_store::{RestoreOptions, SnapshotStatus};
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::etcd_client;
 use super::local_master::LocalMaster;
-use crate::backups;
 use crate::cli::snapshot::{
     ClientTlsArgs, FileStatusArgs, RestoreArgs, SaveArgs, SnapshotArgs, SnapshotCommand, WriteOut,
 };
-use crate::service::Service;
 pub(super) use moment::restore_moment;
 pub(super) use of_master::save_local;
 

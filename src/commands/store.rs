@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use etcd_api::{Front, Options, ServeError, TlsFiles};
+use flag_sources::etcd::FlagNotices;
+use machine::process::{StopSignals, notify_ready, notify_stopping};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::StoreArgs;
-use crate::cli::etcd_line::FlagNotices;
 use crate::cli::state::duration;
-use crate::process::{StopSignals, notify_ready, notify_stopping};
 use crate::{logging, pem_file};
 
 /// Above it, a write would not fit into one message between members: a leader could log what no follower takes.

@@ -6,20 +6,20 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use admin::cluster::Connection;
+use admin::status;
 use anyhow::{Context, Result};
+use machine::process::StopSignals;
 use tokio::net::TcpListener;
 use ui::Sources;
 
-use super::cluster::Connection;
-use super::status;
 use crate::cli::ui::UiArgs;
-use crate::process::StopSignals;
 
 /// Masters and certificates have no watch.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(args: UiArgs) -> Result<()> {
-    let cluster = args.scope.cluster;
+    let cluster = args.scope.cluster.access();
     let mut connection = Connection::open(&cluster).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| {

@@ -5,15 +5,16 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use health::{Check, Health};
+use machine::data_disk::DataDisk;
+use machine::health_socket;
+use machine::process::{StopSignals, notify_ready, notify_stopping};
+use machine::service::Service;
+use masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
+use masters::{Versions, data_dir};
 use raft_store::Store;
 
 use crate::cli::witness::WitnessArgs;
-use crate::data_disk::DataDisk;
-use crate::masters::Versions;
-use crate::masters::witness::{Heartbeat, JOIN_AGAIN, Joined, quorum_check};
-use crate::process::{StopSignals, notify_ready, notify_stopping};
-use crate::service::Service;
-use crate::{data_dir, health_socket, logging, machine};
+use crate::logging;
 
 pub fn run(args: &WitnessArgs) -> Result<()> {
     logging::init(&args.log)?;

@@ -1,5 +1,7 @@
 //! The objects that differ between the old data of a repair and the cluster (ADR 0095).
 
+mod export;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,6 +12,7 @@ use raft_store::StoppedMember;
 
 use crate::contents::objects;
 use crate::{reset, staging};
+pub use export::prepare_export;
 
 /// These change all the time, and nobody restores them.
 const LEFT_OUT: [&[u8]; 3] = [

@@ -4,11 +4,11 @@
 //! settings that the tables must take care of. The values are our own.
 
 use clap::FromArgMatches;
+use flag_sources::config_file::Configuration;
+use flag_sources::k3s::{Environment, Translation};
 
-use super::{Environment, Translation};
-use crate::cli::kubelet::{self, KubeletFlags};
+use crate::cli::kubelet::KubeletFlags;
 use crate::cli::subcommand;
-use crate::config_file::Configuration;
 use Outcome::{Refused, Warns, Works};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -78,20 +78,20 @@ const BORDER: &[(&str, Outcome)] = &[
 ];
 
 fn outcome(text: &str) -> anyhow::Result<Outcome> {
-    let (file, command) = (tempfile::NamedTempFile::new()?, subcommand("server"));
+    let (file, role) = (tempfile::NamedTempFile::new()?, super::role("server"));
     std::fs::write(&file, text)?;
-    let mut translation = Translation::new(&command, &Environment::new());
-    for (source, flags) in Configuration::Alone(file.path()).flags(&command)? {
+    let mut translation = Translation::new(&role, &Environment::new());
+    for (source, flags) in Configuration::Alone(file.path()).flags(&role.flags)? {
         translation.add(
             &Vec::from_iter(flags.into_iter().map(Into::into)),
             Some(&source),
         );
     }
     let line = translation.finish()?;
-    let matches = command
+    let matches = subcommand("server")
         .no_binary_name(true)
         .try_get_matches_from(line.arguments)?;
-    let kubelet = kubelet::Settings::resolve(&KubeletFlags::from_arg_matches(&matches)?)?;
+    let kubelet = KubeletFlags::from_arg_matches(&matches)?.resolve()?;
     let is_ignored = !line.notices.is_empty() || kubelet.warnings().next().is_some();
     Ok(if is_ignored { Warns } else { Works })
 }

@@ -1,5 +1,11 @@
 //! Lines of k3s and what they become; and that the table agrees with Xebec's own flags.
 
+use std::ffi::{OsStr, OsString};
+
+use anyhow::Result;
+use flag_sources::k3s::table::{self, ANY_COMPONENT, Effect, FLAGS};
+use flag_sources::k3s::{Environment, Translation};
+
 use super::*;
 
 /// `VARIABLE=VALUE… ROLE ARGUMENT…`, as a shell takes it.
@@ -10,7 +16,7 @@ fn translate(line: &str) -> Result<Line> {
     let environment = variables
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
-    let command = subcommand(words.next().unwrap());
+    let command = role(words.next().unwrap());
     let mut translation = Translation::new(&command, &environment);
     translation.add(&words.map(OsString::from).collect::<Vec<_>>(), None);
     translation.finish()
@@ -48,7 +54,7 @@ fn lines_are_translated() {
 
 #[test]
 fn unknown_keys_of_a_file_are_skipped_with_a_notice_each() {
-    let command = subcommand("agent");
+    let command = role("agent");
     let mut translation = Translation::new(&command, &Environment::new());
     let keys = [
         "--no-such-key=a",

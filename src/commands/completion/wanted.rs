@@ -1,8 +1,9 @@
 //! Which names of the cluster can complete an unfinished command line. Pure.
 
+use admin::cluster::ClusterAccess;
 use clap::{Arg, CommandFactory};
 
-use crate::cli::{Cli, ClusterArgs};
+use crate::cli::Cli;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wanted {
@@ -21,7 +22,7 @@ pub struct Question {
     /// What has been typed of the last word.
     pub begun: String,
     pub namespace: Option<String>,
-    pub cluster: ClusterArgs,
+    pub cluster: ClusterAccess,
 }
 
 impl Question {
@@ -67,7 +68,7 @@ impl Question {
             wanted,
             begun: (*begun).to_owned(),
             namespace: value("namespace").map(Into::into),
-            cluster: ClusterArgs {
+            cluster: ClusterAccess {
                 kubeconfig: value("kubeconfig").map(Into::into).or(variable),
                 context: value("context").map(Into::into),
                 data_dir: value("data-dir").map(Into::into),

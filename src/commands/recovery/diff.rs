@@ -1,13 +1,11 @@
 //! `xebec cluster diff`: the objects in a master's old data that differ from the cluster's.
 
-use std::collections::HashSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api_machinery::{ObjectExt, ObjectMutExt};
 use file_util::atomic_file;
-use masters::diff::{Diff, Difference, Kind};
+use masters::diff::{Diff, Difference, Kind, prepare_export};
 use serde_json::{Value, json};
 
 use crate::commands::local_master::LocalMaster;
@@ -72,8 +70,7 @@ fn write_list(differences: &[Difference], file: &Path) -> Result<()> {
             ),
         }
     }
-    items.sort_by_key(order_of_creation);
-    forget_uids(&mut items);
+    prepare_export(&mut items);
     let count = items.len();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
     atomic_file::write_private(file, &serde_json::to_vec_pretty(&list)?)?;
@@ -82,85 +79,4 @@ fn write_list(differences: &[Difference], file: &Path) -> Result<()> {
         file.display()
     );
     Ok(())
-}
-
-/// Objects come after what contains them, and workloads after their claims, which controllers would replace with empty ones.
-fn order_of_creation(object: &Value) -> usize {
-    const FIRST: [&str; 7] = [
-        "Namespace",
-        "CustomResourceDefinition",
-        "PersistentVolume",
-        "PersistentVolumeClaim",
-        "ServiceAccount",
-        "Secret",
-        "ConfigMap",
-    ];
-    let position = FIRST.iter().position(|kind| *kind == object.kind());
-    position.unwrap_or(FIRST.len())
-}
-
-/// Prepares objects to be created again, with new UIDs. A reference to an old UID would have the garbage collector delete a
-/// dependent, and would release a volume.
-fn forget_uids(objects: &mut [Value]) {
-    let uids: HashSet<String> = objects.iter().map(|one| one.uid().to_owned()).collect();
-    let is_exported = |reference: &Value| uids.contains(reference.text(&["uid"]));
-    for object in objects {
-        for field in ["uid", "resourceVersion", "managedFields"] {
-            object.remove_field(&["metadata", field]);
-        }
-        if let Some(Value::Array(owners)) = object.pointer_mut("/metadata/ownerReferences") {
-            owners.retain(|owner| !is_exported(owner));
-        }
-        // The two then bind by their names.
-        match object.kind() {
-            "PersistentVolume" if is_exported(&object["spec"]["claimRef"]) => {
-                object.remove_field(&["spec", "claimRef", "uid"]);
-                object.remove_field(&["spec", "claimRef", "resourceVersion"]);
-            }
-            "PersistentVolumeClaim" => {
-                object.remove_field(&[
-                    "metadata",
-                    "annotations",
-                    "pv.kubernetes.io/bind-completed",
-                ]);
-            }
-            _ => {}
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn claims_are_exported_after_their_namespace_and_before_their_workloads() {
-        let kinds = [
-            "Namespace",
-            "PersistentVolume",
-            "PersistentVolumeClaim",
-            "StatefulSet",
-        ];
-        let places = kinds.map(|kind| order_of_creation(&json!({"kind": kind})));
-        assert!(places.is_sorted_by(|one, next| one < next), "{places:?}");
-    }
-
-    #[test]
-    fn exported_objects_refer_to_no_uid_that_changes() {
-        let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
-        let mut objects = [
-            json!({"kind": "StatefulSet", "metadata": {"uid": "set", "resourceVersion": "1"}}),
-            json!({"kind": "PersistentVolumeClaim", "metadata": {"uid": "claim", "annotations": annotations, "ownerReferences": [{"uid": "set"}, {"uid": "other"}]}}),
-            json!({"kind": "PersistentVolume", "metadata": {"uid": "a"}, "spec": {"claimRef": {"name": "data", "uid": "claim", "resourceVersion": "2"}}}),
-            json!({"kind": "PersistentVolume", "metadata": {"uid": "b"}, "spec": {"claimRef": {"uid": "other"}}}),
-        ];
-        forget_uids(&mut objects);
-        let expected = [
-            json!({"kind": "StatefulSet", "metadata": {}}),
-            json!({"kind": "PersistentVolumeClaim", "metadata": {"annotations": {}, "ownerReferences": [{"uid": "other"}]}}),
-            json!({"kind": "PersistentVolume", "metadata": {}, "spec": {"claimRef": {"name": "data"}}}),
-            json!({"kind": "PersistentVolume", "metadata": {}, "spec": {"claimRef": {"uid": "other"}}}),
-        ];
-        assert_eq!(objects, expected);
-    }
 }

@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use admin::history::confirm;
 use anyhow::{Context, Result};
 use masters::backups::continuous::{Window, windows};
 use tokio::time::timeout;
 
 use crate::cli::s3::S3Args;
-use crate::commands::history::confirm;
 use crate::commands::local_master::LocalMaster;
 
 /// The storage may be lost with the cluster, which must not hold up the restore of a local file.

@@ -1,12 +1,14 @@
 //! `xebec cluster settings` and `xebec cluster promote`, through the API of a running master.
 
+use admin::cluster::ClusterAccess;
 use anyhow::{Context, Result, bail};
-use comfy_table::{Table, presets::NOTHING};
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use http::Request;
 use masters::settings::{Change, Listing, PATH};
 
+use crate::cli::Output;
 use crate::cli::recovery::SettingsArgs;
-use crate::cli::{ClusterArgs, Output};
 
 pub async fn run(args: SettingsArgs) -> Result<()> {
     let change = Change {
@@ -18,7 +20,7 @@ pub async fn run(args: SettingsArgs) -> Result<()> {
     } else {
         Request::post(PATH).body(serde_json::to_vec(&change)?)?
     };
-    let listing = ask(&args.cluster, request).await?;
+    let listing = ask(&args.cluster.access(), request).await?;
     match args.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&listing)?),
         Output::Text => print(&listing),
@@ -26,7 +28,7 @@ pub async fn run(args: SettingsArgs) -> Result<()> {
     Ok(())
 }
 
-pub async fn promote(cluster: &ClusterArgs) -> Result<()> {
+pub async fn promote(cluster: &ClusterAccess) -> Result<()> {
     ask(
         cluster,
         Request::post(format!("{PATH}/promote")).body(Vec::new())?,
@@ -36,7 +38,7 @@ pub async fn promote(cluster: &ClusterArgs) -> Result<()> {
     Ok(())
 }
 
-async fn ask(cluster: &ClusterArgs, request: Request<Vec<u8>>) -> Result<Listing> {
+async fn ask(cluster: &ClusterAccess, request: Request<Vec<u8>>) -> Result<Listing> {
     match cluster.client().await?.request(request).await {
         Err(kube::Error::Api(status)) if status.code == 404 => {
             bail!("this command needs a master of Xebec 0.4 or later")

@@ -6,7 +6,6 @@ use health::Health;
 
 use super::Identified;
 use crate::cli::ServerArgs;
-use crate::machine;
 
 /// The advertise address, as soon as the master can listen where it must.
 pub(super) async fn wait(args: &ServerArgs, health: &Health) -> IpAddr {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use health::Check;
+use masters::settings;
 use node::VirtualIp;
 use node_network::AnnounceError;
 use pki::Pki;
@@ -14,8 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Identified;
 use crate::cli::ServerArgs;
-use crate::machine;
-use crate::masters::settings;
 
 const FIX: &str = "fix the cause on this master; until then it hands leadership, and with it the address, to another";
 

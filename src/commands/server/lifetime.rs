@@ -1,11 +1,11 @@
 //! The tasks of a master that end together, before its store is closed.
 
+use machine::process;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{Identified, Opened, keep_certificates, own_node};
 use crate::cli::ServerArgs;
-use crate::process;
 
 /// What must end before the store is closed, however far a start came: a thread that held it longer than the process
 /// would pull it down in the middle of the process's end.

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use anyhow::{Result, anyhow};
 use cluster_settings::ClusterSettings;
 use control_plane::ControlPlane;
+use machine::data_disk::{VOLUMES, check_links};
+use masters::settings::Current;
 use node::{AgentConfig, Identity, Pem};
 use pki::Pki;
 use tokio::sync::watch;
@@ -13,8 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Identified, Lifetime, Opened, address};
 use crate::cli::ServerArgs;
-use crate::data_disk::{VOLUMES, check_links};
-use crate::masters::settings::Current;
 
 /// An agent that was started before its master had a quorum.
 pub(super) struct EarlyAgent {

@@ -6,12 +6,12 @@ use anyhow::Result;
 use api_server::{Extension, TASK_FIX};
 use control_plane::ControlPlane;
 use health::Health;
+use masters::Options;
+use masters::pre_shared::{Api, Issuer, adopt_flags};
 use pki::Pki;
 use raft_store::Store;
 
 use super::Lifetime;
-use crate::masters::Options;
-use crate::masters::pre_shared::{Api, Issuer, adopt_flags};
 
 /// Runs before the API is served: a machine gives up if it hears that the cluster has no token.
 pub(super) async fn prepare(

@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
+use masters::backups::Saved;
+use masters::backups::continuous::{Archive, windows};
 
 use super::human;
-use crate::backups::Saved;
-use crate::backups::continuous::{Archive, windows};
 use crate::cli::snapshot::ListArgs;
 use crate::commands::local_master::LocalMaster;
 

@@ -4,6 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use admin::cluster::ClusterAccess;
+use admin::member;
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
 use jiff::Timestamp;
@@ -12,10 +14,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::DEFAULT_ENDPOINT;
-use crate::cli::ClusterArgs;
 use crate::cli::snapshot::{ClientTlsArgs, SaveArgs};
 use crate::commands::local_master::LocalMaster;
-use crate::commands::member;
 
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_CLIENT_PORT: u16 = 2379;
@@ -67,7 +67,7 @@ async fn store_listens() -> bool {
 /// The master and the URL of its store.
 async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
     let master = LocalMaster::find(data_dir)?;
-    let cluster = ClusterArgs::at(&master.data_dir);
+    let cluster = ClusterAccess::at(&master.data_dir);
     let kubeconfig = Kubeconfig::read_from(cluster.path()).ok().with_context(|| {
         format!(
             "cannot read {}, and --endpoints is not set: run this as root on a master, or pass its --data-dir",
@@ -92,7 +92,7 @@ async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
     Ok((master, endpoint.unwrap_or_default()))
 }
 
-async fn client_url(cluster: &ClusterArgs) -> Result<Option<String>> {
+async fn client_url(cluster: &ClusterAccess) -> Result<Option<String>> {
     let all = member::list(&cluster.client().await?).await?;
     let own = all
         .members

@@ -463,9 +463,9 @@ const MARKS: &[(&str, End)] = &[
 fn product() -> Vec<(String, String)> {
     let root = repository();
     let mut files = Vec::new();
-    let mut folders = ["control-plane", "node", "src", "test-cluster"]
-        .map(|f| root.join(f))
-        .to_vec();
+    let folders = "control-plane node src operations/admin operations/flag-sources operations/import/src/migrate \
+                   operations/installer operations/machine operations/test-cluster";
+    let mut folders = Vec::from_iter(folders.split(' ').map(|folder| root.join(folder)));
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
             let path = entry.path();

@@ -1,0 +1,143 @@
+//! A setting's two spellings: the text of a flag, and the value in a KubeletConfiguration. Pure.
+
+use anyhow::{Result, bail, ensure};
+use serde_json::{Map, Value, json};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Syntax {
+    Text,
+    Path,
+    Number,
+    Switch,
+    Duration,
+    /// `a,b`; a list.
+    List,
+    /// `a=1,b=2` with this sign; a map.
+    Pairs(char),
+    /// Pairs to which each source adds.
+    Labels,
+    /// `KEY=VALUE:EFFECT,…`; a list of objects.
+    Taints,
+    /// `PRIORITY=SECONDS,…`; a list of objects.
+    Priorities,
+    /// Not read, only compared with nothing.
+    Any,
+}
+
+const SECONDS: &str = "shutdownGracePeriodSeconds";
+
+impl Syntax {
+    /// A file's value as the text of a flag.
+    pub(super) fn text(self, value: &Value) -> Result<String> {
+        let items: Result<Vec<String>> = match (self, value) {
+            (Self::Any, Value::Array(_) | Value::Object(_)) => {
+                let text = value.to_string();
+                return Ok(if text.len() > 2 { text } else { String::new() });
+            }
+            (Self::Pairs(_) | Self::Labels, Value::Object(pairs)) => {
+                let sign = if self == Self::Pairs('<') { '<' } else { '=' };
+                let pairs = pairs.iter().filter(|(_, value)| !value.is_null());
+                pairs
+                    .map(|(key, value)| Ok(format!("{key}{sign}{}", scalar(value)?)))
+                    .collect()
+            }
+            (Self::List | Self::Pairs(_) | Self::Taints | Self::Priorities, Value::Array(all)) => {
+                all.iter().map(|item| self.item(item)).collect()
+            }
+            _ => return scalar(value),
+        };
+        Ok(items?.join(","))
+    }
+
+    fn item(self, item: &Value) -> Result<String> {
+        let fields = |names: &[&str]| -> Result<Vec<String>> {
+            for name in item.as_object().into_iter().flat_map(Map::keys) {
+                let is_known = names.contains(&name.as_str());
+                ensure!(is_known, "{name} is none of {}", names.join(", "));
+            }
+            names.iter().map(|name| scalar(&item[*name])).collect()
+        };
+        match self {
+            Self::Taints if item.is_object() => {
+                let taint = fields(&["key", "value", "effect"])?;
+                let sign = if taint[1].is_empty() { "" } else { "=" };
+                Ok(format!("{}{sign}{}:{}", taint[0], taint[1], taint[2]))
+            }
+            Self::Priorities if item.is_object() => {
+                let period = fields(&["priority", SECONDS])?;
+                let or_zero = |text: &String| {
+                    if text.is_empty() {
+                        "0".into()
+                    } else {
+                        text.clone()
+                    }
+                };
+                Ok(format!("{}={}", or_zero(&period[0]), or_zero(&period[1])))
+            }
+            _ => scalar(item),
+        }
+    }
+
+    /// The valid text of a flag as a file's value.
+    pub(super) fn json(self, text: &str) -> Value {
+        let number = |text: &str| Value::from(text.parse::<i64>().unwrap_or_default());
+        let taint = |item: &str| {
+            let (pair, effect) = item.rsplit_once(':').unwrap_or((item, ""));
+            match pair.split_once('=') {
+                Some((key, value)) => json!({"key": key, "value": value, "effect": effect}),
+                None => json!({"key": pair, "effect": effect}),
+            }
+        };
+        let map = |sign: char| {
+            let all = pairs(text, sign).map(|(key, value)| (key, value.unwrap_or_default()));
+            all.collect::<Value>()
+        };
+        match self {
+            Self::Text | Self::Path | Self::Duration | Self::Any => text.into(),
+            Self::Number => number(text),
+            Self::Switch => (text == "true").into(),
+            Self::List => items(text).collect(),
+            Self::Pairs(sign) => map(sign),
+            Self::Labels => map('='),
+            Self::Taints => items(text).map(taint).collect(),
+            Self::Priorities => pairs(text, '=')
+                .map(|(priority, seconds)| (number(priority), number(seconds.unwrap_or_default())))
+                .map(|(priority, seconds)| json!({"priority": priority, SECONDS: seconds}))
+                .collect(),
+        }
+    }
+}
+
+fn scalar(value: &Value) -> Result<String> {
+    Ok(match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::Array(_) => bail!("expected one value, not a list"),
+        Value::Object(_) => bail!("expected a value, not `name: value` lines"),
+    })
+}
+
+/// What is between commas.
+pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
+    let all = text.split(',').map(str::trim);
+    all.filter(|item| !item.is_empty())
+}
+
+/// Keys with their values; none for an item that lacks the sign.
+pub(super) fn pairs(text: &str, sign: char) -> impl Iterator<Item = (&str, Option<&str>)> {
+    items(text).map(move |item| match item.split_once(sign) {
+        Some((key, value)) => (key.trim(), Some(value.trim())),
+        None => (item, None),
+    })
+}
+
+/// The pairs of both; those of `later` replace others of their keys.
+pub(super) fn merge_pairs(earlier: &str, later: &str, sign: char) -> String {
+    let stays = |item: &&str| {
+        let key = item.split(sign).next().unwrap_or_default().trim();
+        pairs(later, sign).all(|(other, _)| other != key)
+    };
+    let all: Vec<&str> = items(earlier).filter(stays).chain(items(later)).collect();
+    all.join(",")
+}

@@ -1,0 +1,129 @@
+//! How commands that look at a running cluster reach it.
+
+mod failover;
+mod locate;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use kube::client::ClientBuilder;
+use kube::client::retry::RetryPolicy;
+use kube::config::KubeConfigOptions;
+use kube::{Client, Config};
+use tower::ServiceBuilder;
+
+pub use failover::{Connection, record_masters};
+pub use locate::SHARED;
+
+/// How commands find the cluster.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterAccess {
+    /// `--kubeconfig` or `KUBECONFIG`. An empty path counts as none.
+    pub kubeconfig: Option<PathBuf>,
+    /// `--context`
+    pub context: Option<String>,
+    /// `--data-dir`
+    pub data_dir: Option<PathBuf>,
+    /// The command concerns the master that the kubeconfig names, so no other may respond in its place.
+    pub is_pinned: bool,
+}
+
+/// A client that repeats a 429, 503 or 504 for some seconds, which covers an election. kube's default goes on for minutes, and in
+/// silence.
+fn connect(mut config: Config) -> kube::Result<Client> {
+    const RETRIES: u32 = 8;
+    const QUEUED_REQUESTS: usize = 1024;
+    config.default_retry = false;
+    let policy = RetryPolicy::new(
+        Duration::from_millis(20),
+        Duration::from_secs(2),
+        RETRIES,
+        true,
+    );
+    let layers = ServiceBuilder::new()
+        .retry(policy.expect("the delays ascend"))
+        .buffer(QUEUED_REQUESTS);
+    Ok(ClientBuilder::try_from(config)?.with_layer(&layers).build())
+}
+
+impl ClusterAccess {
+    /// Masters are reached directly, as the services reach them: a machine has `HTTPS_PROXY` for its image pulls.
+    pub async fn config(&self) -> Result<Config> {
+        let path = self.path();
+        let mut kubeconfig = locate::read(&path)?;
+        let context = self
+            .context
+            .clone()
+            .or(kubeconfig.current_context.clone())
+            .unwrap_or_default();
+        let contexts = Vec::from_iter(
+            kubeconfig
+                .contexts
+                .iter()
+                .map(|context| context.name.as_str()),
+        );
+        ensure!(
+            contexts.contains(&context.as_str()),
+            "{} has no context {context:?}; --context takes one of: {}",
+            path.display(),
+            contexts.join(", ")
+        );
+        for cluster in kubeconfig.clusters.iter_mut().flat_map(|c| &mut c.cluster) {
+            if cluster
+                .proxy_url
+                .as_ref()
+                .is_some_and(|url| !url.is_empty())
+            {
+                eprintln!("warning: proxy-url in {} is not used", path.display());
+            }
+            // `kube` reads the environment unless the kubeconfig names a proxy, and fails on values that it cannot parse.
+            cluster.proxy_url = Some("http://unused".to_owned());
+        }
+        let options = KubeConfigOptions {
+            context: Some(context),
+            ..KubeConfigOptions::default()
+        };
+        let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
+        let mut config =
+            config.map_err(|error| anyhow!("{}: {}", path.display(), health::describe(&error)))?;
+        config.proxy_url = None;
+        Ok(config)
+    }
+
+    /// A client as the kubeconfig's user, at another master if the kubeconfig's is not ready.
+    pub async fn client(&self) -> Result<Client> {
+        let Connection {
+            client,
+            server,
+            detour,
+            ..
+        } = Connection::open(self).await?;
+        if let Some(why) = detour {
+            eprintln!("warning: {why}; using the master at {server}");
+        }
+        Ok(client)
+    }
+
+    /// The same at another master, by the URL of its API.
+    pub async fn client_of(&self, url: &str) -> Result<Client> {
+        let mut config = self.config().await?;
+        config.cluster_url = url.parse()?;
+        Ok(connect(config)?)
+    }
+
+    /// The port of the API that the kubeconfig names.
+    pub async fn port(&self) -> Result<u16> {
+        Ok(self.config().await?.cluster_url.port_u16().unwrap_or(443))
+    }
+
+    /// SHA-256 of the public key of the cluster's CA.
+    pub async fn ca_hash(&self) -> Result<[u8; 32]> {
+        let config = self.config().await?;
+        let ca = config
+            .root_cert
+            .and_then(|certificates| certificates.into_iter().next());
+        let ca = ca.with_context(|| format!("{} contains no CA", self.path().display()))?;
+        node::key_hash(&ca).map_err(anyhow::Error::msg)
+    }
+}

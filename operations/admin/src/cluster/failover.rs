@@ -1,0 +1,205 @@
+//! Chooses a master that is ready. That happens before a command's requests, so no write is sent twice (docs/adr/0111).
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use aws_lc_rs::digest::{SHA256, digest};
+use control_plane::LivingMasters;
+use file_util::atomic_file;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::{Api, Client, Config};
+use tokio::time::timeout;
+
+use super::ClusterAccess;
+
+/// In the data directory: a JSON array of the addresses of the masters' APIs.
+const RECORD: &str = "server/api-addresses.json";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A master writes its record again after this, if it is missing or outdated.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+
+type Addresses = BTreeSet<SocketAddr>;
+
+/// Worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Down,
+    NotReady,
+    Ready,
+}
+
+/// A client of one master, and the addresses of the others.
+pub struct Connection {
+    pub client: Client,
+    /// Host and port of that master.
+    pub server: String,
+    /// Why the master of the kubeconfig is not the one.
+    pub detour: Option<String>,
+    config: Config,
+    masters: Addresses,
+    /// Where the addresses are kept for the next command, unless a master on this machine does that.
+    cache: Option<PathBuf>,
+}
+
+impl Connection {
+    pub async fn open(cluster: &ClusterAccess) -> Result<Self> {
+        let config = cluster.config().await?;
+        let mut connection = Self {
+            client: super::connect(config.clone())?,
+            server: config
+                .cluster_url
+                .authority()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            detour: None,
+            masters: recorded_masters(&cluster.data_dir()),
+            cache: None,
+            config,
+        };
+        let is_recorded = connection
+            .server
+            .parse()
+            .is_ok_and(|named| connection.masters.contains(&named));
+        if !is_recorded && !cluster.is_local() {
+            connection.cache = cache_of(&connection.config);
+            connection.masters = connection.cache.as_deref().map(read).unwrap_or_default();
+        }
+        if !cluster.is_pinned {
+            connection.refresh().await;
+        }
+        Ok(connection)
+    }
+
+    /// Changes to another master if this one is not ready, and returns whether it did.
+    pub async fn refresh(&mut self) -> bool {
+        // Credentials go only to servers that prove that they belong to this cluster.
+        if self.config.accept_invalid_certs || self.config.root_cert.is_none() {
+            return false;
+        }
+        let before = probe(&self.client).await;
+        let others = self
+            .masters
+            .iter()
+            .map(ToString::to_string)
+            .filter(|other| *other != self.server);
+        let mut probes =
+            FuturesUnordered::from_iter(others.map(|server| probe_at(self.config.clone(), server)));
+        let mut best = before;
+        while best < State::Ready
+            && let Some(probed) = probes.next().await
+        {
+            if let Some((state, client, server)) = probed.filter(|(state, ..)| *state > best) {
+                let trouble = if before == State::Down {
+                    "does not respond"
+                } else {
+                    "is not ready"
+                };
+                self.detour
+                    .get_or_insert(format!("{} {trouble}", self.server));
+                (best, self.client, self.server) = (state, client, server);
+            }
+        }
+        if best == State::Ready
+            && let Some(masters) = living_masters(&self.client).await
+        {
+            if let Some(cache) = self
+                .cache
+                .as_ref()
+                .filter(|cache| masters.len() > 1 || cache.exists())
+            {
+                write(cache, &masters);
+            }
+            self.masters = masters;
+        }
+        best > before
+    }
+}
+
+async fn probe_at(mut config: Config, server: String) -> Option<(State, Client, String)> {
+    config.cluster_url = format!("https://{server}").parse().ok()?;
+    let client = super::connect(config).ok()?;
+    Some((probe(&client).await, client, server))
+}
+
+/// A master that rejects the credentials counts as ready: the others would reject them too.
+async fn probe(client: &Client) -> State {
+    let request = http::Request::get("/readyz")
+        .body(Vec::new().into())
+        .expect("the path is valid");
+    match timeout(PROBE_TIMEOUT, client.send(request)).await {
+        Ok(Ok(response)) if response.status().is_server_error() => State::NotReady,
+        Ok(Ok(_)) => State::Ready,
+        _ => State::Down,
+    }
+}
+
+/// The endpoints of the Service `kubernetes`, which agents follow too.
+async fn living_masters(client: &Client) -> Option<Addresses> {
+    let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
+    let slice = timeout(PROBE_TIMEOUT, slices.get("kubernetes"))
+        .await
+        .ok()?
+        .ok()?;
+    let port = slice.ports?.first()?.port?.try_into().ok()?;
+    let addresses = slice
+        .endpoints?
+        .into_iter()
+        .flat_map(|endpoint| endpoint.addresses);
+    addresses
+        .map(|address| Some(SocketAddr::new(address.parse().ok()?, port)))
+        .collect()
+}
+
+/// A file in kubectl's cache, for this server and this CA.
+fn cache_of(config: &Config) -> Option<PathBuf> {
+    let named = std::env::var_os("KUBECACHEDIR").filter(|folder| !folder.is_empty());
+    let folder = named
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".kube/cache")))?;
+    let key = [
+        config.cluster_url.to_string().into_bytes(),
+        config.root_cert.as_ref()?.concat(),
+    ]
+    .concat();
+    Some(folder.join(format!(
+        "xebec/{:.32}.json",
+        hex::encode(digest(&SHA256, &key))
+    )))
+}
+
+/// The APIs of the masters that the master in `data_dir` last saw running, its own included.
+fn recorded_masters(data_dir: &Path) -> Addresses {
+    read(&data_dir.join(RECORD))
+}
+
+fn read(file: &Path) -> Addresses {
+    serde_json::from_slice(&std::fs::read(file).unwrap_or_default()).unwrap_or_default()
+}
+
+fn write(file: &Path, masters: &Addresses) {
+    if !masters.is_empty()
+        && read(file) != *masters
+        && let Err(error) = atomic_file::write_private(file, serde_json::json!(masters).to_string())
+    {
+        tracing::warn!(%error, "cannot record the masters' addresses, which commands use while this master is down");
+    }
+}
+
+/// Runs in a master, so that the commands on its machine find the other masters when it is down.
+pub async fn record_masters(data_dir: PathBuf, mut living: LivingMasters) {
+    loop {
+        let (file, masters) = (
+            data_dir.join(RECORD),
+            living.borrow_and_update().values().copied().collect(),
+        );
+        let _ = tokio::task::spawn_blocking(move || write(&file, &masters)).await;
+        if let Ok(Err(_)) = timeout(REPAIR_INTERVAL, living.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! `xebec undo`: shows a master's plan, asks, and has masters run it until it is done.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use history::api::{Action, Effect, Plan, Query, Step, UNDOS};
+use http::Method;
+use kube::Client;
+
+use super::{confirm, explained, output, send};
+use crate::cluster::ClusterAccess;
+
+const FIRST_RETRY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY: Duration = Duration::from_secs(2);
+/// A master ends a request after a minute. One that has lost power never does.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
+
+pub struct Options {
+    pub cluster: ClusterAccess,
+    /// The changes to undo.
+    pub query: Query,
+    /// None is the namespace of the kubeconfig's context.
+    pub namespace: Option<String>,
+    pub all_namespaces: bool,
+    /// Do not ask.
+    pub yes: bool,
+    /// Only show the plan.
+    pub dry_run: bool,
+    /// Replace objects and fields that were written after the change.
+    pub overwrite: bool,
+    /// Go on without the objects that conflict or are rejected.
+    pub partial: bool,
+    /// How long to wait for the end of a deletion, and to retry after failures.
+    pub timeout: Duration,
+}
+
+/// The query for the plan.
+fn first_query(args: &Options) -> Result<Query> {
+    let mut query = Query {
+        overwrite: args.overwrite,
+        partial: args.partial,
+        dry_run: true,
+        diff: true,
+        ..args.query.clone()
+    };
+    query.all = query.since.is_some();
+    let is_named = !query.objects.is_empty() && query.objects.iter().all(|one| one.name.is_some());
+    ensure!(
+        query.all || is_named || !query.changes.is_empty(),
+        "name objects, as in `xebec undo namespace/shop`, a period with --since, or a change with --change"
+    );
+    ensure!(
+        !query.all || query.changes.is_empty(),
+        "give either --since or --change"
+    );
+    Ok(query)
+}
+
+pub async fn run(args: Options) -> Result<()> {
+    let query = first_query(&args)?;
+    let mut session = Session {
+        client: args.cluster.client().await?,
+        args: &args,
+        query,
+    };
+    let plan = session.ask().await?;
+    output::print(&output::plan(&plan));
+    ensure!(
+        !plan.blocked,
+        "nothing was changed, because of the conflicts above{}",
+        hint(&plan, &args)
+    );
+    let writes = plan
+        .steps
+        .iter()
+        .filter(|step| step.effect.writes())
+        .count();
+    if writes == 0 && plan.waits_for().is_none() {
+        ensure!(
+            plan.steps
+                .iter()
+                .all(|step| step.effect != Effect::Conflict),
+            "nothing was changed, because of the conflicts above"
+        );
+        output::print("There is nothing to undo.");
+    }
+    if writes == 0 || args.dry_run {
+        return Ok(());
+    }
+    let ids = Vec::from_iter(plan.changes().map(|change| change.id));
+    let (subject, verb) = match ids[..] {
+        [id] => (format!("Change {id}"), "is"),
+        _ => (output::counted(ids.len(), "change"), "are"),
+    };
+    if !args.yes {
+        confirm(&format!(
+            "Undo {}, and write {}?",
+            subject.to_lowercase(),
+            output::counted(writes, "object")
+        ))?;
+    }
+    // From here on, the query means only the changes that the plan has shown.
+    let query = &mut session.query;
+    (query.dry_run, query.diff) = (false, false);
+    let exactly = match query.since {
+        Some(since) => {
+            query.before = ids.last().map(|id| id + 1);
+            format!("with --since {since}")
+        }
+        None => {
+            let shown = Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
+            (query.changes, query.objects) = (ids, Vec::new());
+            format!("or `xebec undo --change {shown}`")
+        }
+    };
+    match session.apply().await.with_context(|| {
+        let subject = subject.to_lowercase();
+        format!("{subject} {verb} not fully undone; to continue, run the command again {exactly}")
+    })? {
+        0 => output::print(&format!("{subject} {verb} undone.")),
+        left => output::print(&format!(
+            "{subject} {verb} undone, except for {}.",
+            output::counted(left, "object")
+        )),
+    }
+    Ok(())
+}
+
+/// Whether the undo is that of one change, and the step is about its object. Going on without that object makes no sense.
+fn is_essential(plan: &Plan, step: &Step) -> bool {
+    plan.more_changes.is_empty() && step.object == plan.change.object()
+}
+
+fn hint(plan: &Plan, args: &Options) -> &'static str {
+    let is_root_in_conflict = plan
+        .steps
+        .iter()
+        .any(|step| step.effect == Effect::Conflict && is_essential(plan, step));
+    let has_others = plan.steps.len() > 1 || !plan.warnings.is_empty();
+    if args.partial || is_root_in_conflict || !has_others {
+        ""
+    } else {
+        "; --partial goes on without those objects"
+    }
+}
+
+struct Session<'a> {
+    args: &'a Options,
+    client: Client,
+    query: Query,
+}
+
+impl Session<'_> {
+    /// Returns the number of objects that `--partial` has left out.
+    async fn apply(&mut self) -> Result<usize> {
+        let mut plan = self.ask().await?;
+        // The garbage collector may have deleted another dependent meanwhile.
+        if (plan.change.action == Action::Delete || plan.steps.len() > 1)
+            && plan.steps.iter().all(|step| step.failure.is_none())
+        {
+            plan = self.ask().await?;
+        }
+        let (mut left, mut is_root_left) = (0, false);
+        for step in plan
+            .steps
+            .iter()
+            .filter(|step| step.failure.is_some() || step.effect == Effect::Conflict)
+        {
+            let why = step
+                .failure
+                .as_ref()
+                .map_or(&step.note, |failure| &failure.message);
+            eprintln!("{}", output::printable(&format!("{}: {why}", step.object)));
+            left += 1;
+            is_root_left |= is_essential(&plan, step)
+                || step.failure.as_ref().is_some_and(|failure| failure.fatal);
+        }
+        let is_done = !plan.blocked && !is_root_left && (left == 0 || self.args.partial);
+        ensure!(
+            is_done,
+            "{} could not be written{}",
+            output::counted(left, "object"),
+            if is_root_left {
+                ""
+            } else {
+                hint(&plan, self.args)
+            }
+        );
+        Ok(left)
+    }
+
+    /// None is the whole cluster.
+    fn namespace(&self) -> Option<&str> {
+        let is_everywhere =
+            self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
+        let default = (!is_everywhere).then(|| self.client.default_namespace());
+        self.args.namespace.as_deref().or(default)
+    }
+
+    /// Sends the query until its response has nothing that time could fix.
+    async fn ask(&mut self) -> Result<Plan> {
+        let (began, mut pause, mut reported) = (Instant::now(), FIRST_RETRY, String::new());
+        loop {
+            let url = self.query.url(self.namespace(), UNDOS);
+            let response = send(&self.client, Method::POST, url);
+            let why = match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+                Ok(Ok(plan)) => match reason_to_retry(&plan) {
+                    Some(_) if self.args.dry_run && began.elapsed() > LONGEST_RETRY => {
+                        return Ok(plan);
+                    }
+                    Some(why) => why,
+                    None => return Ok(plan),
+                },
+                Ok(Err(kube::Error::Api(status))) if status.code < 429 => {
+                    return Err(explained(kube::Error::Api(status)));
+                }
+                failed => {
+                    if let Ok(other) = self.args.cluster.client().await {
+                        self.client = other;
+                    }
+                    let error = failed.ok().and_then(Result::err);
+                    error.map_or("the API does not respond".to_owned(), |error| {
+                        format!("{:#}", explained(error))
+                    })
+                }
+            };
+            let why = output::printable(&why);
+            if began.elapsed() >= self.args.timeout {
+                bail!("timed out: {why}");
+            }
+            if began.elapsed() > LONGEST_RETRY && why != reported {
+                eprintln!("Waiting: {why}");
+                reported = why;
+            }
+            tokio::time::sleep(pause).await;
+            pause = LONGEST_RETRY.min(pause * 3 / 2);
+        }
+    }
+}
+
+fn reason_to_retry(plan: &Plan) -> Option<String> {
+    if let Some(step) = plan.waits_for() {
+        return Some(format!("{}: {}", step.object, step.note));
+    }
+    plan.steps.iter().find_map(|step| {
+        let failure = step.failure.as_ref().filter(|failure| failure.transient)?;
+        Some(format!("{}: {}", step.object, failure.message))
+    })
+}

@@ -1,0 +1,124 @@
+//! A further user: a client certificate through the API's certificate requests, and the binding of a role.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
+use kube::Client;
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use serde_json::{Value, json};
+
+use super::User;
+use crate::poll;
+
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the user's entry of a kubeconfig. The key is made here, and never sent.
+pub async fn create(client: &Client, wanted: &User, namespace: Option<&str>) -> Result<Value> {
+    let user = wanted.name.as_str();
+    ensure!(
+        !user.starts_with("system:"),
+        "--user: names that begin with system: belong to the cluster's own parts"
+    );
+    if let Some(role) = &wanted.role {
+        // A binding to a role that does not exist is accepted, and grants nothing.
+        let path = format!("/apis/{RBAC}/v1/clusterroles/{}", escape(role));
+        send(client, Method::GET, &path, None)
+            .await
+            .context("--role")?;
+    }
+    let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, user);
+    let request = params.serialize_request(&key)?.pem()?;
+    let certificate = issue(client, &request, wanted.lifetime)
+        .await
+        .context("cannot issue a certificate")?;
+    if let Some(role) = &wanted.role {
+        bind(client, user, role, namespace)
+            .await
+            .context("cannot bind --role")?;
+    }
+    Ok(
+        json!({"client-certificate-data": certificate, "client-key-data": BASE64_STANDARD.encode(key.serialize_pem())}),
+    )
+}
+
+/// Returns the certificate in base64.
+async fn issue(client: &Client, request: &str, lifetime: Duration) -> Result<String> {
+    let spec = json!({
+        "request": BASE64_STANDARD.encode(request),
+        "signerName": "kubernetes.io/kube-apiserver-client",
+        "expirationSeconds": lifetime.as_secs(),
+        "usages": ["client auth"],
+    });
+    let request = json!({"metadata": {"generateName": "xebec-user-"}, "spec": spec});
+    let mut request = send(client, Method::POST, REQUESTS, Some(request)).await?;
+    let path = format!(
+        "{REQUESTS}/{}",
+        request["metadata"]["name"].as_str().unwrap_or_default()
+    );
+    request["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "XebecKubeconfig"}]});
+    send(
+        client,
+        Method::PUT,
+        &format!("{path}/approval"),
+        Some(request),
+    )
+    .await?;
+    poll::until(ISSUE_TIMEOUT, async || {
+        let request = send(client, Method::GET, &path, None).await?;
+        let certificate = request["status"]["certificate"].as_str().map(str::to_owned);
+        certificate.context("the request was not signed; `kubectl describe csr` says why")
+    })
+    .await
+}
+
+/// The binding's name follows from user and role, so a new certificate for the same user adds no second one.
+async fn bind(client: &Client, user: &str, role: &str, namespace: Option<&str>) -> Result<()> {
+    let (kind, collection, flag) = match namespace {
+        Some(name) => (
+            "RoleBinding",
+            format!("namespaces/{}/rolebindings", escape(name)),
+            format!(" -n {name}"),
+        ),
+        None => (
+            "ClusterRoleBinding",
+            "clusterrolebindings".to_owned(),
+            String::new(),
+        ),
+    };
+    let name = format!("xebec:user:{user}:{role}");
+    let binding = json!({
+        "apiVersion": format!("{RBAC}/v1"),
+        "kind": kind,
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
+        "subjects": [{"apiGroup": RBAC, "kind": "User", "name": user}],
+    });
+    let path = format!("/apis/{RBAC}/v1/{collection}/{}", escape(&name));
+    send(client, Method::PUT, &path, Some(binding)).await?;
+    eprintln!(
+        "To revoke this role: kubectl delete {} {name}{flag}",
+        kind.to_lowercase()
+    );
+    Ok(())
+}
+
+fn escape(segment: &str) -> String {
+    percent_encoding::utf8_percent_encode(segment, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+async fn send(client: &Client, method: Method, path: &str, body: Option<Value>) -> Result<Value> {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(CONTENT_TYPE, "application/json");
+    let body = body.map(|body| body.to_string().into_bytes());
+    let request = request.body(body.unwrap_or_default())?;
+    Ok(client.request(request).await?)
+}

@@ -1,0 +1,133 @@
+//! `xebec member`: the masters' members of the store, through the API of any master.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail};
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use http::Request;
+use kube::Client;
+use masters::PATH;
+use serde::Deserialize;
+
+/// A master's response that lists all of them.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Members {
+    pub members: Vec<Member>,
+    /// The one that answered.
+    #[serde(rename = "self")]
+    pub own: Own,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Member {
+    pub id: String,
+    /// Empty until it has started.
+    pub name: String,
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    pub client_urls: Vec<String>,
+    /// The URL of its API, if it is alive.
+    #[serde(rename = "apiURL")]
+    pub api_url: Option<String>,
+    /// Masters of the first release report none.
+    pub version: Option<String>,
+    pub votes: bool,
+    pub leads: bool,
+    #[serde(default)]
+    pub witness: bool,
+    /// What a witness reports; none if it has no heartbeat.
+    pub problems: Option<Vec<health::Problem>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Own {
+    pub id: String,
+    pub revision: i64,
+    pub raft_term: u64,
+    pub db_size_bytes: u64,
+    /// By flag, the digests of the settings that all masters must share.
+    pub settings: Option<BTreeMap<String, String>>,
+    pub snapshots: Option<masters::backups::Report>,
+    /// Masters before 0.4 report none.
+    pub redundancy: Option<masters::redundancy::Redundancy>,
+}
+
+impl Members {
+    pub fn has_witness(&self) -> bool {
+        self.members.iter().any(|member| member.witness)
+    }
+}
+
+impl Member {
+    pub fn role(&self) -> &'static str {
+        match (self.leads, self.votes, self.name.is_empty()) {
+            (true, ..) if self.witness => "witness, leader",
+            (_, true, _) if self.witness => "witness",
+            (true, ..) => "leader",
+            (_, true, _) => "voter",
+            (_, _, true) => "unstarted",
+            _ => "learner",
+        }
+    }
+
+    /// The URL of its API, for display.
+    pub fn api(&self) -> &str {
+        self.api_url.as_deref().unwrap_or("<none>")
+    }
+}
+
+/// All masters, as the one that responds knows them.
+pub async fn list(client: &Client) -> Result<Members> {
+    ask(client, Request::get(PATH).body(Vec::new())?).await
+}
+
+/// Removes a master by its id or name; returns those that are left.
+pub async fn remove(client: &Client, member: &str) -> Result<Members> {
+    ask(
+        client,
+        Request::delete(format!("{PATH}/{member}")).body(Vec::new())?,
+    )
+    .await
+}
+
+/// Gives a learner its vote; returns all masters.
+pub async fn promote(client: &Client, member: &str) -> Result<Members> {
+    let request = Request::post(format!("{PATH}/{member}/promote")).body(Vec::new())?;
+    ask(client, request).await
+}
+
+async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {
+    match client.request(request).await {
+        Ok(members) => Ok(members),
+        Err(kube::Error::Api(status)) => bail!("{}", status.message),
+        Err(error) => Err(error).context("the API does not respond"),
+    }
+}
+
+pub fn table(members: &Members) -> Table {
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header([
+        "ID",
+        "NAME",
+        "ROLE",
+        "API",
+        "PEER ADDRS",
+        "CLIENT ADDRS",
+    ]);
+    for member in &members.members {
+        table.add_row([
+            member.id.clone(),
+            member.name.clone(),
+            member.role().to_owned(),
+            member.api().to_owned(),
+            member.peer_urls.join(","),
+            member.client_urls.join(","),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,225 @@
+//! `xebec status`: the cluster at a glance with its problems, or one readiness check for scripts.
+//!
+//! It is needed most when little works, so every source is asked on its own, and one that fails is a problem to show.
+
+mod backup;
+mod local;
+mod masters;
+mod nodes;
+mod output;
+mod redundancy;
+mod rows;
+mod settings;
+mod workloads;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kube::Client;
+use serde::Serialize;
+
+use crate::certificate::Certificates;
+use crate::cluster::{ClusterAccess, Connection};
+use crate::errors::{describe, is_forbidden};
+use crate::{Output, certificate};
+use local::Local;
+pub use nodes::{is_ready, list as nodes};
+pub use rows::all as rows;
+
+/// A server that does not respond within this is not ready.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the health checks of this machine's own service report, each as `check: cause. Fix: …`.
+pub async fn local_problems(cluster: &ClusterAccess) -> Vec<String> {
+    let mut problems = Problems::default();
+    Local::ask(cluster, &mut problems).await;
+    problems.0.into_iter().map(|(_, problem)| problem).collect()
+}
+
+/// Who has a problem, and `check: cause. Fix: …`. Two sources may report the same.
+#[derive(Default)]
+struct Problems(BTreeSet<(String, String)>);
+
+impl Problems {
+    fn add(&mut self, who: &str, problem: impl Display) {
+        self.0
+            .insert((who.to_owned(), problem.to_string().replace('\n', " ")));
+    }
+}
+
+/// Everything that was found out. A part that could not be read is `None`.
+#[derive(Default)]
+pub struct Status {
+    summary: String,
+    api: ApiStatus,
+    masters: Option<Vec<masters::Master>>,
+    nodes: Option<Vec<Node>>,
+    certificates: Option<Certificates>,
+    workloads: Vec<Arc<ui::Row>>,
+    held_back: Option<Vec<addons::HeldBack>>,
+    redundancy: Option<::masters::redundancy::Redundancy>,
+    notes: Vec<String>,
+    problems: Problems,
+}
+
+#[derive(Default, Serialize)]
+struct ApiStatus {
+    ready: bool,
+    server: Option<String>,
+    version: Option<String>,
+}
+
+/// Fails unless the master that the kubeconfig names is ready.
+pub async fn check_api(mut cluster: ClusterAccess) -> Result<()> {
+    // Scripts wait with this check for the master that they have restarted.
+    cluster.is_pinned = true;
+    in_time(api(&cluster.client().await?)).await
+}
+
+/// Fails unless at least one node is Ready.
+pub async fn check_node(cluster: &ClusterAccess) -> Result<()> {
+    let nodes = in_time(nodes(&cluster.client().await?)).await?;
+    ensure!(nodes.iter().any(is_ready), "no node is Ready");
+    Ok(())
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    let response = tokio::time::timeout(TIMEOUT, request).await;
+    response.context("the API does not respond")?
+}
+
+/// Fails unless the master is ready.
+pub async fn api(client: &Client) -> Result<()> {
+    let readyz = masters::readyz(client).await?;
+    ensure!(
+        readyz.is_ready,
+        "the API is not ready: {}",
+        readyz.problems.join("; ")
+    );
+    Ok(())
+}
+
+/// Prints the status, and fails if it has problems.
+pub async fn show(cluster: &ClusterAccess, output: Output) -> Result<()> {
+    let (mut status, client) = Status::gather(cluster).await?;
+    if let Some(client) = client.filter(|_| status.api.ready) {
+        workloads::add(&mut status, &client).await;
+    }
+    match output {
+        Output::Text => println!("{}", status.text()),
+        Output::Json => println!("{:#}", status.json()),
+    }
+    match status.problems.0.len() {
+        0 => Ok(()),
+        1 => bail!("1 problem"),
+        count => bail!("{count} problems"),
+    }
+}
+
+impl Status {
+    /// Everything but the workloads, and the client that was used. Fails only if it finds no cluster.
+    pub async fn gather(cluster: &ClusterAccess) -> Result<(Self, Option<Client>)> {
+        let mut status = Self::default();
+        let local = Local::ask(cluster, &mut status.problems).await;
+        if local.expects_no_api(cluster) {
+            status.summary = local.summary().to_owned();
+            return Ok((status, None));
+        }
+        let Connection {
+            client,
+            server,
+            detour,
+            ..
+        } = Connection::open(cluster).await?;
+        if let Some(why) = detour {
+            status.problems.add(
+                "API",
+                format_args!("{why}, so {server} was asked. Fix: {}", local.api_fix()),
+            );
+        }
+        status.api.server = Some(format!("https://{server}"));
+        match in_time(async { Ok(client.apiserver_version().await?) }).await {
+            Ok(version) => {
+                status
+                    .add_cluster(cluster, &client, version.git_version, &local)
+                    .await
+            }
+            Err(error) => {
+                let (state, fix) = match error.downcast_ref() {
+                    Some(kube::Error::Api(status)) if status.code == 401 => (
+                        "rejects your credentials",
+                        "get a new kubeconfig, and check the clock",
+                    ),
+                    _ => ("does not respond", &*local.api_fix()),
+                };
+                status.summary = format!("API: {state}");
+                status
+                    .problems
+                    .add("API", format_args!("{}. Fix: {fix}", describe(&error)));
+            }
+        }
+        Ok((status, Some(client)))
+    }
+
+    async fn add_cluster(
+        &mut self,
+        cluster: &ClusterAccess,
+        client: &Client,
+        version: String,
+        local: &Local,
+    ) {
+        let readyz = self.unless_failed("health checks", in_time(masters::readyz(client)).await);
+        let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
+        self.summary = format!(
+            "API: {}, {version}",
+            if is_ready { "ready" } else { "not ready" }
+        );
+        (self.api.ready, self.api.version) = (is_ready, Some(version));
+        let (masters, nodes, certificates, held_back) = tokio::join!(
+            masters::ask(cluster, client),
+            in_time(async {
+                if is_ready {
+                    nodes(client).await
+                } else {
+                    nodes::list_cached(client).await
+                }
+            }),
+            in_time(certificate::ask(client)),
+            in_time(workloads::held_back(client)),
+        );
+        self.masters = self.unless_failed("masters", masters);
+        self.nodes = self.unless_failed("nodes", nodes);
+        self.certificates = self.unless_failed("certificates", certificates);
+        self.held_back = self.unless_failed("add-ons", held_back);
+        self.redundancy = self.masters.as_deref().and_then(redundancy::of);
+        let problems = &mut self.problems;
+        for (who, problem) in self.redundancy.iter().flat_map(|view| &view.problems) {
+            problems.add(who, problem);
+        }
+        match &self.masters {
+            Some(masters) => masters::add_problems(masters, problems),
+            None => (readyz.iter().flat_map(|r| &r.problems)).for_each(|p| problems.add("API", p)),
+        }
+        if let Some(nodes) = &self.nodes {
+            nodes::add_problems(nodes, |name| local.has_problems_of_node(name), problems);
+        }
+    }
+
+    /// The value, or a problem in its place. A permission that the caller lacks is no problem of the cluster.
+    fn unless_failed<T>(&mut self, part: &str, outcome: Result<T>) -> Option<T> {
+        const FIX: &str = "see the other problems, and the master's log";
+        let record = |error| {
+            if is_forbidden(&error) {
+                self.notes.push(format!("You may not see the {part}."))
+            } else {
+                self.problems
+                    .add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
+            }
+        };
+        outcome.map_err(record).ok()
+    }
+}

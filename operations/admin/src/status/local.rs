@@ -1,0 +1,130 @@
+//! What the server or agent on this machine reports, without the API.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result};
+use machine::health_socket::{self, Report};
+use machine::service::Service;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{Problems, TIMEOUT};
+use crate::cluster::ClusterAccess;
+
+#[derive(Default)]
+pub struct Local {
+    report: Option<Report>,
+    /// The machine has a node and no master.
+    is_agent: bool,
+    is_witness: bool,
+    has_problems: bool,
+}
+
+impl Local {
+    pub(super) async fn ask(cluster: &ClusterAccess, problems: &mut Problems) -> Self {
+        let (data_dir, is_default) = (cluster.data_dir(), cluster.data_dir.is_none());
+        // A context names one cluster of several, which need not be this machine's.
+        if cluster.context.is_some() && is_default {
+            return Self::default();
+        }
+        let installed = Service::configured().next();
+        let has = |part: &str| data_dir.join(part).exists();
+        let report = health_socket::ask(&data_dir).await;
+        let is_witness =
+            !has("server") && (has("witness") || is_default && installed == Some(Service::WITNESS));
+        let is_agent = match &report {
+            Some(report) => report.master.is_none(),
+            None => {
+                !has("server") && (has("agent") || is_default && installed == Some(Service::AGENT))
+            }
+        };
+        match &report {
+            Some(Report { name, master, node }) => {
+                let member = if is_witness { "witness" } else { "master" };
+                for (role, found) in [(member, master), ("node", node)] {
+                    let who = format!("{role} {name}");
+                    found.iter().flatten().for_each(|p| problems.add(&who, p));
+                }
+            }
+            // With a kubeconfig the question is about its cluster, of which this machine need not be part.
+            None if is_agent && cluster.named_kubeconfig().is_none() => add_healthz(problems).await,
+            None if is_witness && cluster.named_kubeconfig().is_none() => problems.add(
+                "this witness",
+                format!(
+                    "it does not respond. Fix: {}",
+                    Service::WITNESS.where_to_look()
+                ),
+            ),
+            None => {}
+        }
+        Self {
+            report,
+            is_agent,
+            is_witness,
+            has_problems: !problems.0.is_empty(),
+        }
+    }
+
+    /// Whether there is no kubeconfig, and a reason for that.
+    pub fn expects_no_api(&self, cluster: &ClusterAccess) -> bool {
+        let has_no_api = (self.is_agent || self.is_witness) && cluster.named_kubeconfig().is_none();
+        !cluster.path().exists() && (has_no_api || self.has_problems)
+    }
+
+    pub fn summary(&self) -> &'static str {
+        match (self.is_agent, self.has_problems) {
+            (_, false) if self.is_witness => {
+                "Witness: healthy. `xebec status` on a master shows the cluster."
+            }
+            (_, true) if self.is_witness => "Witness: not healthy",
+            (true, false) => "Node: healthy. `xebec status` on a master shows the cluster.",
+            (true, true) => "Node: not healthy",
+            (false, _) => "API: not started",
+        }
+    }
+
+    /// The advice for an API that does not respond.
+    pub fn api_fix(&self) -> String {
+        let master = self.report.as_ref().and_then(|r| r.master.as_ref());
+        match master.map(Vec::is_empty) {
+            Some(false) => "see the master's problems".to_owned(),
+            Some(true) => {
+                "the master is running and may still be starting; check the server in the kubeconfig, and the clock".to_owned()
+            }
+            None => {
+                format!("on the master, {}", Service::SERVER.where_to_look())
+            }
+        }
+    }
+
+    pub fn has_problems_of_node(&self, name: &str) -> bool {
+        let own = self.report.as_ref().filter(|report| report.name == name);
+        own.and_then(|report| report.node.as_ref())
+            .is_some_and(|problems| !problems.is_empty())
+    }
+}
+
+/// The agent's `/healthz`: it also responds to users who are not root, and in older versions.
+async fn add_healthz(problems: &mut Problems) {
+    let response = tokio::time::timeout(TIMEOUT, healthz()).await;
+    match response.context("timed out").flatten() {
+        Ok(response) => {
+            let failed = response.lines().filter_map(|line| line.strip_prefix("[-]"));
+            failed.for_each(|problem| problems.add("this node", problem));
+        }
+        Err(error) => {
+            let fix = Service::AGENT.where_to_look();
+            let problem = format!("its agent does not respond: {error:#}. Fix: {fix}");
+            problems.add("this node", problem);
+        }
+    }
+}
+
+async fn healthz() -> Result<String> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, node::DEFAULT_HEALTHZ_PORT)).await?;
+    stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    anyhow::ensure!(response.starts_with("HTTP/"), "no HTTP response");
+    Ok(response)
+}

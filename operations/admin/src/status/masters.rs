@@ -1,0 +1,206 @@
+//! What each master reports of itself. None of it needs a quorum.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use api_machinery::human_duration;
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use futures::future::join_all;
+use jiff::Timestamp;
+use kube::Client;
+
+use super::{Problems, in_time};
+use crate::cluster::ClusterAccess;
+use crate::member;
+use crate::member::{Member, Own};
+
+/// A master that does not respond within this counts as down.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct Readyz {
+    pub is_ready: bool,
+    /// `check: cause. Fix: …`, also of the checks that leave the master ready.
+    pub problems: Vec<String>,
+}
+
+pub async fn readyz(client: &Client) -> Result<Readyz> {
+    let request = http::Request::get("/readyz?verbose").body(Vec::new().into())?;
+    let response = client.send(request).await;
+    let response = response.context("the API does not respond")?;
+    let status = response.status();
+    let body = response.into_body().collect_bytes().await?;
+    let body = String::from_utf8_lossy(&body);
+    let problems = failed_checks(&body);
+    ensure!(
+        status.is_success() || !problems.is_empty(),
+        "the API is not ready: {status}: {}",
+        body.trim()
+    );
+    Ok(Readyz {
+        is_ready: status.is_success(),
+        problems,
+    })
+}
+
+fn failed_checks(body: &str) -> Vec<String> {
+    let failed = |line: &str| {
+        let line = line.strip_prefix("[-]").or(line.strip_prefix("[!]"))?;
+        let (check, rest) = line.split_once(' ')?;
+        Some(format!("{check}: {}", rest.split_once(": ")?.1))
+    };
+    body.lines().filter_map(failed).collect()
+}
+
+/// A member, and what its master reports.
+pub struct Master {
+    pub member: Member,
+    pub report: Result<(Own, Readyz)>,
+}
+
+pub async fn ask(cluster: &ClusterAccess, client: &Client) -> Result<Vec<Master>> {
+    let mut members = in_time(member::list(client)).await?;
+    members
+        .members
+        .sort_by_key(|member| (member.witness, member.name.clone()));
+    let (own, port) = (&members.own.id, cluster.port().await?);
+    let asked = members.members.into_iter().map(|member| async move {
+        let report = async {
+            // A witness has no API to ask. This shows only if the list has no report of it.
+            ensure!(!member.witness, "it has no heartbeat");
+            let client = if member.id == *own {
+                client.clone()
+            } else {
+                cluster.client_of(&api_url(&member, port)?).await?
+            };
+            let (members, readyz) = tokio::try_join!(member::list(&client), readyz(&client))?;
+            ensure!(
+                members.own.id == member.id,
+                "another master has its address"
+            );
+            Ok((members.own, readyz))
+        };
+        let report = tokio::time::timeout(TIMEOUT, report).await;
+        let report = report.unwrap_or_else(|_| Err(anyhow!("timed out")));
+        Master { member, report }
+    });
+    Ok(join_all(asked).await)
+}
+
+/// A master that cannot write loses the lease with its URL, and is the one with something to report.
+fn api_url(member: &Member, port: u16) -> Result<String> {
+    let guessed = || {
+        let (host, _) = member.peer_urls.first()?.rsplit_once(':')?;
+        Some(format!("{host}:{port}"))
+    };
+    let url = member.api_url.clone().or_else(guessed);
+    url.context("its address is not known")
+}
+
+/// The masters, and how far the store of each is.
+pub(super) fn table(masters: &[Master]) -> Table {
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header([
+        "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
+    ]);
+    for master in masters {
+        let Master { member, report } = master;
+        let [revision, term, size, snapshot] = match report {
+            Ok((own, _)) => [
+                own.revision.to_string(),
+                own.raft_term.to_string(),
+                format!("{} MB", own.db_size_bytes.div_ceil(1_000_000)),
+                match own.snapshots.as_ref().map(|report| report.last_good) {
+                    Some(Some(taken)) => format!("{} ago", human_duration(taken, Timestamp::now())),
+                    Some(None) => "none yet".to_owned(),
+                    None => "off".to_owned(),
+                },
+            ],
+            Err(_) if member.problems.is_some() => Default::default(),
+            Err(_) => ["<none>", "", "", ""].map(str::to_owned),
+        };
+        let version = member.version.as_deref().unwrap_or_default();
+        table.add_row([
+            &member.name,
+            member.role(),
+            member.api(),
+            &revision,
+            &term,
+            &size,
+            version,
+            &snapshot,
+        ]);
+    }
+    table
+}
+
+pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
+    masters
+        .iter()
+        .for_each(|master| master.add_problems(problems));
+    super::backup::add_problems(masters, problems);
+    for difference in differences(masters) {
+        problems.add("masters", difference);
+    }
+}
+
+pub(super) fn differences(masters: &[Master]) -> Vec<String> {
+    let digests = masters.iter().filter_map(|master| {
+        let (own, _) = master.report.as_ref().ok()?;
+        Some((master.member.name.as_str(), own.settings.as_ref()?))
+    });
+    super::settings::differences(&digests.collect::<Vec<_>>())
+}
+
+impl Master {
+    /// Whether it responds or, for a witness, has a heartbeat.
+    pub fn is_up(&self) -> bool {
+        self.report.is_ok() || self.member.problems.is_some()
+    }
+
+    pub(super) fn add_problems(&self, problems: &mut Problems) {
+        let Member { id, name, .. } = &self.member;
+        let role = if self.member.witness {
+            "witness"
+        } else {
+            "master"
+        };
+        let who = format!("{role} {}", if name.is_empty() { id } else { name });
+        if let Some(reported) = &self.member.problems {
+            return reported.iter().for_each(|p| problems.add(&who, p));
+        }
+        let (own, readyz) = match &self.report {
+            Ok(report) => report,
+            Err(error) => {
+                let cause = error.root_cause();
+                let fix = format!(
+                    "run `xebec status` on it; if it is permanently lost, run `xebec member remove {id}`"
+                );
+                return problems.add(&who, format_args!("does not respond: {cause}. Fix: {fix}"));
+            }
+        };
+        readyz.problems.iter().for_each(|p| problems.add(&who, p));
+        if let Some(error) = own.snapshots.as_ref().and_then(|s| s.error.as_ref()) {
+            let fix = "fix the cause; the snapshot is retried within five minutes";
+            let problem =
+                format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
+            problems.add(&who, problem);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn failures_and_warnings_read_as_the_local_report_has_them() {
+        let body = "[+]ping ok\n[-]etcd failed: no quorum: 1 of 3. Fix: start them\n\
+                    [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
+        assert_eq!(
+            super::failed_checks(body),
+            [
+                "etcd: no quorum: 1 of 3. Fix: start them",
+                "node-agent: it ended. Fix: wait"
+            ]
+        );
+    }
+}

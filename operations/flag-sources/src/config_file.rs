@@ -1,0 +1,145 @@
+//! The configuration file: YAML with the flags' names. A flag's type decides what its value means, not YAML's guess.
+
+mod drop_ins;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use file_util::text_file;
+use kubelet_config::yaml;
+use serde_json::{Map, Value};
+
+use crate::{Flag, Flags, Takes, ValueType};
+pub use drop_ins::Configuration;
+
+/// Flags whose one value is a whole list: given twice, the last one counts.
+const WHOLE_LISTS: [&str; 8] = [
+    "authorization-mode",
+    "cluster-cidr",
+    "cluster-dns",
+    "controllers",
+    "load-balancer-pool",
+    "node-external-ip",
+    "node-ip",
+    "service-cidr",
+];
+
+/// The names and values of a file.
+pub fn read(file: &Path, command: &Flags) -> Result<Map<String, Value>> {
+    let text = text_file::read(file)
+        .with_context(|| format!("cannot read the configuration file {}", file.display()))?;
+    parse(&text, command).with_context(|| in_file(file))
+}
+
+/// A file with these entries. JSON's values are YAML's, and its quotes keep text text.
+pub fn render(command: &str, entries: &Map<String, Value>) -> String {
+    let mut text = format!(
+        "# The flags of `xebec {command}`. After a change, restart the service xebec-{command}.\n"
+    );
+    text.extend(
+        entries
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}\n")),
+    );
+    text
+}
+
+fn in_file(file: &Path) -> String {
+    format!("in the configuration file {}", file.display())
+}
+
+/// The names and values of a file's text.
+pub fn parse(text: &str, command: &Flags) -> Result<Map<String, Value>> {
+    let (typed, written) = yaml::parse(text)?;
+    let entries = match &typed {
+        Value::Null => return Ok(Map::new()),
+        Value::Object(entries) => entries,
+        _ => bail!("expected `flag: value` lines"),
+    };
+    let mut found = Map::new();
+    for (key, value) in entries {
+        let name = key.trim_start_matches('-').to_lowercase().replace('_', "-");
+        let value = match command.find(name.trim_end_matches('+')) {
+            Some(flag) => meant(flag, value, &written[key]),
+            None => value.clone(),
+        };
+        ensure!(found.insert(name, value).is_none(), "{key} is set twice");
+    }
+    Ok(found)
+}
+
+/// What a value means to its flag.
+fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
+    if let (Value::Array(typed), Value::Array(written)) = (typed, written) {
+        let items = typed.iter().zip(written);
+        return items
+            .map(|(typed, written)| meant(flag, typed, written))
+            .collect();
+    }
+    let Some(text) = written.as_str() else {
+        return written.clone();
+    };
+    let is_switch = flag.value_type == ValueType::Bool;
+    // A time is no text: in etcd's file a number is a time in nanoseconds.
+    let is_text = flag.value_type == ValueType::Text;
+    match text.to_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" | "1" if is_switch => true.into(),
+        "false" | "no" | "n" | "off" | "0" if is_switch => false.into(),
+        // This word leaves any flag out.
+        "false" => typed.clone(),
+        word if flag.has_choices => word.into(),
+        _ if is_text => text.into(),
+        digits => digits
+            .parse::<u64>()
+            .ok()
+            .filter(|_| !typed.is_string())
+            .map_or_else(|| typed.clone(), Value::from),
+    }
+}
+
+/// The words of a command line that mean the same as the entries.
+pub fn flags_of(entries: Map<String, Value>, command: &Flags) -> Result<Vec<String>> {
+    let mut flags = Vec::new();
+    for (name, value) in entries {
+        if let Some(text) = kubelet_config::list_text(&name, &value) {
+            flags.push(format!("--{name}={}", text.context(name.clone())?));
+            continue;
+        }
+        match value {
+            Value::Bool(false)
+                if command
+                    .find(&name)
+                    .is_some_and(|flag| flag.takes == Takes::OptionalValue) =>
+            {
+                flags.push(format!("--{name}=false"));
+            }
+            // The translation reports the key.
+            Value::Object(_) if command.find(&name).is_none() => flags.push(format!("--{name}")),
+            Value::Array(items) if WHOLE_LISTS.contains(&name.as_str()) => {
+                let words: Option<Vec<_>> = items.iter().map(Value::as_str).collect();
+                let words = words.with_context(|| format!("{name}: expected names"))?;
+                flags.push(format!("--{name}={}", words.join(",")));
+            }
+            Value::Array(items) => {
+                let takes_one = |flag: &Flag| !flag.is_list;
+                let too_many = items.len() > 1 && command.find(&name).is_some_and(takes_one);
+                ensure!(!too_many, "{name}: expected one value, not a list");
+                for item in items {
+                    flags.extend(flag(&name, &item)?);
+                }
+            }
+            value => flags.extend(flag(&name, &value)?),
+        }
+    }
+    Ok(flags)
+}
+
+fn flag(name: &str, value: &Value) -> Result<Option<String>> {
+    Ok(match value {
+        Value::Bool(true) => Some(format!("--{name}")),
+        Value::Bool(false) | Value::Null => None,
+        Value::String(text) => Some(format!("--{name}={text}")),
+        Value::Number(number) => Some(format!("--{name}={number}")),
+        _ => bail!("{name}: expected a value or a list of values"),
+    })
+}

@@ -1,0 +1,89 @@
+//! A configuration file together with the YAML files in `FILE.d`, merged as k3s merges them: in the order of their names, a later
+//! value replaces an earlier one, and a key that ends in `+` appends.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::{flags_of, read};
+use crate::Flags;
+
+#[derive(Clone, Copy)]
+pub enum Configuration<'a> {
+    Alone(&'a Path),
+    WithDropIns(&'a Path),
+}
+
+impl Configuration<'_> {
+    /// For each key the files that set it, and the flags that it stands for.
+    pub fn flags(self, command: &Flags) -> Result<Vec<(String, Vec<String>)>> {
+        let flags = self
+            .entries(command)?
+            .into_iter()
+            .map(|(name, (source, value))| {
+                let flags = flags_of([(name, value)].into_iter().collect(), command);
+                let flags = flags.with_context(|| format!("in the configuration file {source}"))?;
+                Ok((source, flags))
+            });
+        flags.collect()
+    }
+
+    /// By key, the files that set it and its value.
+    pub fn entries(self, command: &Flags) -> Result<BTreeMap<String, (String, Value)>> {
+        let mut entries = BTreeMap::new();
+        for file in self.files()? {
+            for (key, value) in read(&file, command)? {
+                let (name, file) = (key.trim_end_matches('+'), file.display());
+                let entry = match entries.remove(name).filter(|_| name != key) {
+                    Some((files, earlier)) => (
+                        format!("{files} or {file}"),
+                        [earlier, value].into_iter().flat_map(items).collect(),
+                    ),
+                    None => (file.to_string(), value),
+                };
+                entries.insert(name.to_owned(), entry);
+            }
+        }
+        Ok(entries)
+    }
+
+    /// The file itself may be missing if it has drop-in files.
+    pub fn files(self) -> Result<Vec<PathBuf>> {
+        let file = match self {
+            Self::Alone(file) => return Ok(vec![file.to_owned()]),
+            Self::WithDropIns(file) => file,
+        };
+        let mut folder = file.as_os_str().to_owned();
+        folder.push(".d");
+        let listed = std::fs::read_dir(&folder)
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let mut files: Vec<PathBuf> = match listed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            listed => listed.with_context(|| format!("cannot read {}", folder.display()))?,
+        };
+        files.retain(|file| {
+            let name = file
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .to_lowercase();
+            !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml"))
+        });
+        files.sort();
+        if files.is_empty() || file.exists() {
+            files.insert(0, file.to_owned());
+        }
+        Ok(files)
+    }
+}
+
+fn items(value: Value) -> Vec<Value> {
+    match value {
+        Value::Array(items) => items,
+        Value::Null => Vec::new(),
+        one => vec![one],
+    }
+}

@@ -1,0 +1,75 @@
+//! The flags that `xebec store` knows by name: its own, as clap has them, and those of etcd that it has no use for.
+
+use std::collections::BTreeMap;
+
+use super::flags::{Argument, ROWS};
+use crate::{Flags, Takes, ValueType};
+
+/// What has to be known of a flag before its value is understood.
+#[derive(Clone, Debug)]
+pub struct Flag {
+    /// Its main name, without dashes.
+    pub name: String,
+    pub takes: Argument,
+    /// Its value is a time.
+    pub is_time: bool,
+    pub has_default: bool,
+}
+
+impl Flag {
+    fn of(flag: &crate::Flag) -> Self {
+        Self {
+            name: flag.name.clone(),
+            takes: if flag.takes == Takes::OptionalValue {
+                Argument::Bool
+            } else {
+                Argument::Value
+            },
+            is_time: flag.value_type == ValueType::Duration,
+            has_default: flag.has_default,
+        }
+    }
+}
+
+/// All of them, by each of their names.
+#[derive(Debug)]
+pub struct KnownFlags {
+    flags: BTreeMap<String, Flag>,
+    /// The flags of `xebec store` itself.
+    pub(super) own: Flags,
+}
+
+impl KnownFlags {
+    /// Those of this subcommand and of etcd.
+    pub fn of(own: Flags) -> Self {
+        let mut flags = BTreeMap::new();
+        for row in ROWS {
+            let flag = Flag {
+                name: row.name.to_owned(),
+                takes: row.takes,
+                is_time: false,
+                has_default: false,
+            };
+            flags.insert(row.name.to_owned(), flag);
+        }
+        for flag in &own.0 {
+            flags.extend(flag.names().map(|name| (name.to_owned(), Flag::of(flag))));
+        }
+        flags.retain(|name, _| Self::answered(name).is_none());
+        Self { flags, own }
+    }
+
+    pub fn find(&self, name: &str) -> Option<&Flag> {
+        self.flags.get(name)
+    }
+
+    /// Flags that clap handles at once instead of running anything.
+    pub fn answered(name: &str) -> Option<&'static str> {
+        match name {
+            "h" => Some("-h"),
+            "help" => Some("--help"),
+            "V" | "version" => Some("--version"),
+            _ => None,
+        }
+    }
+}

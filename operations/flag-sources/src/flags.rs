@@ -1,0 +1,58 @@
+//! The flags of one of Xebec's commands, as far as their sources must know them.
+
+/// The flags of a command.
+#[derive(Clone, Debug, Default)]
+pub struct Flags(pub Vec<Flag>);
+
+impl Flags {
+    /// The flag of a name or an alias.
+    pub fn find(&self, name: &str) -> Option<&Flag> {
+        self.0
+            .iter()
+            .find(|flag| flag.names().any(|one| one == name))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Flag {
+    /// The main name, without dashes.
+    pub name: String,
+    pub aliases: Vec<String>,
+    pub takes: Takes,
+    pub value_type: ValueType,
+    /// Whether a repeated flag adds a value, instead of replacing it.
+    pub is_list: bool,
+    /// Whether the value is one of a few words.
+    pub has_choices: bool,
+    pub has_default: bool,
+}
+
+impl Flag {
+    /// The aliases, and then the main name.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.aliases.iter().chain([&self.name]).map(String::as_str)
+    }
+}
+
+/// The forms in which a flag is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Takes {
+    /// `--name`
+    Nothing,
+    /// `--name` or `--name=VALUE`
+    OptionalValue,
+    /// `--name VALUE` or `--name=VALUE`
+    #[default]
+    Value,
+}
+
+/// The type of a flag's value. It decides how a scalar in a YAML file is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ValueType {
+    Bool,
+    Duration,
+    /// A string or a path.
+    #[default]
+    Text,
+    Other,
+}

@@ -1,0 +1,292 @@
+//! What will be done to one machine: the flags of Xebec, the files to copy, and what the operator must know or do first.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use file_util::atomic_file::{self, Draft};
+use file_util::text_file;
+use flag_sources::k3s::Role;
+use machine::service::Service;
+
+use super::OwnFlags;
+use super::settings::{Setting, Translated};
+use super::unit::Unit;
+use crate::Credentials;
+
+pub const REGISTRIES: &str = "/etc/xebec/registries.yaml";
+pub const STATIC_PODS: &str = "agent/pod-manifests";
+/// How the names of flags end whose values are not printed.
+const SECRET_FLAGS: [&str; 4] = ["token", "access-key", "secret-key", "s3-proxy"];
+/// The directories that go away with the old installation.
+const OLD_DIRECTORIES: [&str; 4] = [
+    "/etc/rancher/",
+    "/var/lib/rancher/",
+    "/etc/kubernetes/",
+    "/var/lib/kubelet/",
+];
+
+/// The part of a machine that one command replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    ControlPlane,
+    Node,
+}
+
+struct NewFile {
+    /// A relative path is below the data directory.
+    target: PathBuf,
+    source: PathBuf,
+    /// The translation of the source; none for a copy.
+    text: Option<String>,
+}
+
+pub struct Plan {
+    pub(super) part: Part,
+    pub(super) old_service: &'static str,
+    pub(super) service: Service,
+    pub(super) settings: Translated,
+    /// What must be done before the plan can be applied.
+    pub(super) preconditions: Vec<String>,
+    files: Vec<NewFile>,
+    own: OwnFlags,
+}
+
+impl Plan {
+    pub(super) fn new(part: Part, old: &Unit, is_master: bool, own: OwnFlags) -> Self {
+        Self {
+            part,
+            old_service: old.name,
+            service: if is_master {
+                Service::SERVER
+            } else {
+                Service::AGENT
+            },
+            settings: Translated::default(),
+            preconditions: Vec::new(),
+            files: Vec::new(),
+            own,
+        }
+    }
+
+    /// Describes the command that the new service runs.
+    pub(super) fn role(&self) -> Role {
+        (self.own.role)(self.service.role)
+    }
+
+    /// `arguments` are the names and values of the old kubelet's flags. `files` are read before those that the flags name.
+    pub(super) fn add_kubelet(
+        &mut self,
+        arguments: &[(String, String)],
+        files: Vec<PathBuf>,
+    ) -> Result<()> {
+        let translated = kubelet_config::translate(arguments, files, self.own.label_rules)?;
+        self.settings.add_kubelet(translated);
+        Ok(())
+    }
+
+    pub(super) fn note(&mut self, text: impl Into<String>) {
+        self.settings.notes.push(text.into());
+    }
+
+    pub(super) fn set(&mut self, name: &str, value: &str) {
+        self.settings.flags.push(Setting::new(name, value));
+    }
+
+    /// Removes a flag, and returns its last value.
+    pub(super) fn take(&mut self, name: &str) -> Option<String> {
+        let last = self
+            .settings
+            .flags
+            .extract_if(.., |flag| flag.name == name)
+            .last()?;
+        Some(last.value().to_owned())
+    }
+
+    /// Clients keep using the names of the old API server's certificate.
+    pub(super) fn add_tls_sans(&mut self, pki_dir: &Path) {
+        match Credentials::read(pki_dir) {
+            Ok(credentials) => credentials
+                .tls_sans()
+                .for_each(|name| self.set("tls-san", name)),
+            Err(_) => self.note(format!(
+                "the certificates in {} cannot be read: pass the API's names as --tls-san",
+                pki_dir.display()
+            )),
+        }
+    }
+
+    /// Keeps the variables for proxies, S3 and trusted CAs.
+    pub(super) fn add_environment(&mut self, unit: &Unit) {
+        let is_kept = |name: &str| {
+            name.to_uppercase().ends_with("_PROXY")
+                || ["AWS_", "SSL_CERT_"]
+                    .iter()
+                    .any(|start| name.starts_with(start))
+        };
+        let kept = unit.environment.iter().filter(|(name, _)| is_kept(name));
+        // k3s gives containerd its CONTAINERD_HTTP_PROXY as HTTP_PROXY.
+        let kept = kept.map(|(name, value)| (name.trim_start_matches("CONTAINERD_"), value));
+        let text = String::from_iter(kept.map(|(name, value)| {
+            format!(
+                "{name}=\"{}\"\n",
+                value.replace('\\', r"\\").replace('"', "\\\"")
+            )
+        }));
+        if !text.is_empty() {
+            self.add_translation(&unit.file, &self.service.environment_file(), text);
+        }
+    }
+
+    pub(super) fn add_translation(&mut self, source: &Path, target: &Path, text: String) {
+        self.files.push(NewFile {
+            target: target.into(),
+            source: source.into(),
+            text: Some(text),
+        });
+    }
+
+    /// Copies a file, or the files below a directory, if it exists.
+    pub(super) fn add_copy(&mut self, source: &Path, target: &Path) -> Result<()> {
+        if source.is_file() {
+            self.files.push(NewFile {
+                target: target.into(),
+                source: source.into(),
+                text: None,
+            });
+        }
+        self.add_copies(source, target, |_| true)
+    }
+
+    /// Copies the entries of a directory whose names are wanted.
+    pub(super) fn add_copies(
+        &mut self,
+        source: &Path,
+        target: &Path,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<()> {
+        for name in names_in(source)?.into_iter().filter(|name| is_wanted(name)) {
+            self.add_copy(&source.join(&name), &target.join(&name))?;
+        }
+        Ok(())
+    }
+
+    /// `source` is a directory of manifests, or one manifest.
+    pub(super) fn add_static_pods(&mut self, source: &Path, except: &[&str]) -> Result<()> {
+        if source.is_file() {
+            return self.add_copy(
+                source,
+                &Path::new(STATIC_PODS).join(source.file_name().unwrap_or_default()),
+            );
+        }
+        self.add_copies(source, Path::new(STATIC_PODS), |name| {
+            !except.contains(&name) && source.join(name).is_file()
+        })
+    }
+
+    /// Leaves out the flags that later ones override.
+    pub fn print(&self, data_dir: &Path) {
+        let (mut shown, mut notes) = (Vec::new(), self.settings.notes.clone());
+        for flag in self.settings.effective(&self.role().flags) {
+            let (name, value) = (&flag.name, flag.value());
+            let is_secret = SECRET_FLAGS.iter().any(|end| name.ends_with(end));
+            shown.push(format!(
+                "{name}: {}",
+                if is_secret { "(hidden)" } else { value }
+            ));
+            if OLD_DIRECTORIES.iter().any(|old| value.starts_with(old)) {
+                notes.push(format!(
+                    "{value} stays in use: keep it when you remove the old installation"
+                ));
+            }
+        }
+        let files = self.files.iter().map(|file| {
+            let target = data_dir.join(&file.target);
+            let exists = if target.exists() {
+                " (exists, and is not overwritten)"
+            } else {
+                ""
+            };
+            format!("{} -> {}{exists}", file.source.display(), target.display())
+        });
+        let (old, new) = (self.old_service, self.service.name());
+        let service = match self.part {
+            Part::ControlPlane => format!("{new} is installed and started"),
+            Part::Node => {
+                format!("{old} is disabled, and {new} runs this node from the next reboot on")
+            }
+        };
+        section(
+            &format!("Settings for {}", self.service.config_file().display()),
+            &shown,
+        );
+        section("Files", &Vec::from_iter(files));
+        section("Services", &[service]);
+        section("Notes", &notes);
+        section("Not supported", &self.settings.unsupported);
+        section("Before --apply", &self.preconditions);
+    }
+
+    /// Each file appears whole or not at all, so a second run completes an interrupted one.
+    pub fn write_files(&self, data_dir: &Path) -> Result<()> {
+        for file in &self.files {
+            let target = data_dir.join(&file.target);
+            if !target.exists() {
+                file.write(&target).with_context(|| {
+                    format!(
+                        "cannot copy {} to {}",
+                        file.source.display(),
+                        target.display()
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl NewFile {
+    fn write(&self, target: &Path) -> Result<()> {
+        target.parent().map_or(Ok(()), fs::create_dir_all)?;
+        if let Some(text) = &self.text {
+            return Ok(atomic_file::write_private(target, text)?);
+        }
+        // An archive of images may be larger than the memory.
+        let (mut source, mut copy) = (
+            BufReader::new(File::open(&self.source)?),
+            Draft::create(target, 0o600)?,
+        );
+        while let length @ 1.. = source.fill_buf()?.len() {
+            copy.append(source.buffer())?;
+            source.consume(length);
+        }
+        Ok(copy.finish()?)
+    }
+}
+
+pub fn section(title: &str, lines: &[String]) {
+    if !lines.is_empty() {
+        println!("{title}:\n  {}\n", lines.join("\n  "));
+    }
+}
+
+/// The sorted names in a directory, without hidden ones; none if it is no directory.
+pub fn names_in(directory: &Path) -> Result<Vec<String>> {
+    if !directory.is_dir() {
+        return Ok(Vec::new());
+    }
+    let names: io::Result<Vec<String>> = fs::read_dir(directory).and_then(|entries| {
+        entries
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect()
+    });
+    let mut names = names.with_context(|| format!("cannot read {}", directory.display()))?;
+    names.retain(|name| !name.starts_with('.'));
+    names.sort();
+    Ok(names)
+}
+
+pub fn read(file: &Path) -> Result<String> {
+    text_file::read(file).with_context(|| format!("cannot read {}", file.display()))
+}

@@ -1,0 +1,201 @@
+//! `xebec check`: preflight checks for this machine's role, each failure with the command that fixes it. Changes nothing.
+//!
+//! Upstream: `cmd/kubeadm/app/preflight`.
+
+mod firewall;
+mod master;
+mod network;
+mod ports;
+mod token;
+
+use std::net::IpAddr;
+
+use anyhow::{Result, ensure};
+use cluster_settings::ClusterSettings;
+use file_util::disk_space::DiskSpace;
+use machine::Search;
+use machine::service::Service;
+use masters::pre_shared::WEAKNESS_FIX;
+use node::{PreflightFailure, ProxyMode};
+
+use crate::Role;
+
+pub(crate) use master::responds as master_responds;
+
+/// For the datastore with its reserve, and a few images.
+const MIN_FREE_BYTES: u64 = 1 << 30;
+
+/// The flag, address and port of a TCP listener.
+pub type Listener = (&'static str, IpAddr, u16);
+
+/// The flags of a role, as the checks need them.
+pub struct Options {
+    pub role: Role,
+    /// The advertise address of a master or witness, if its flags decide it.
+    pub advertise_address: Option<IpAddr>,
+    /// The primary address of `--node-ip`.
+    pub node_ip: Option<IpAddr>,
+    /// Where the machine's address is looked for if no flag names it.
+    pub address_search: Search,
+    /// The cluster's settings. A node knows none before it has joined.
+    pub settings: Option<ClusterSettings>,
+    pub listeners: Vec<Listener>,
+    /// The listeners for metrics, without which a master runs too.
+    pub optional_listeners: Vec<Listener>,
+    /// Why a master could not start with its addresses.
+    pub address_error: Option<anyhow::Error>,
+    /// The findings of the check `security`, which loads a master's flags and files as its start does.
+    pub security: Vec<PreflightFailure>,
+}
+
+type Check = fn(&Options) -> Vec<PreflightFailure>;
+
+const CHECKS: [(&str, Check); 9] = [
+    ("programs", programs),
+    ("kernel", kernel),
+    ("name", node_name),
+    ("kubelet", kubelet),
+    ("registries", registries),
+    ("address", address),
+    ("ports", ports::check),
+    ("firewall", firewall::check),
+    ("disk", disk),
+];
+
+/// Prints what is lacking, and with `all` what is not. An error if the machine cannot work so.
+pub async fn report(options: Options, all: bool) -> Result<()> {
+    report_some(options, all, |_| true).await
+}
+
+/// The same for the checks whose names count.
+pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bool) -> Result<()> {
+    let mut found: Vec<_> = CHECKS.map(|(name, check)| (name, check(&options))).into();
+    found.push(("security", std::mem::take(&mut options.security)));
+    found.push(("network", network::check(&options).await));
+    let role = &options.role;
+    if let Some(url) = role.master.as_deref() {
+        let master =
+            master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
+        let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
+        found.push(("master", master));
+        if let Some(token) = role.token.as_deref().filter(|_| can_join) {
+            found.push(("token", token::check(role, url, token).await));
+        }
+    }
+    if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
+        found.push((
+            "token",
+            vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)],
+        ));
+    }
+    let mut errors = Vec::new();
+    for (name, lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
+        if all && lacks.is_empty() {
+            println!("ok       {name}");
+        }
+        errors.extend(lacks.iter().any(|lack| lack.is_fatal).then_some(name));
+        for PreflightFailure {
+            is_fatal,
+            what,
+            fix,
+        } in lacks
+        {
+            let level = if is_fatal { "ERROR" } else { "warning" };
+            println!("{level:8} {name}: {what}\n         fix: {fix}");
+        }
+    }
+    ensure!(
+        errors.is_empty(),
+        "this machine is not ready: {}",
+        errors.join(", ")
+    );
+    Ok(())
+}
+
+fn programs(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    role.node.as_ref().map_or_else(Vec::new, |node| {
+        node::check_programs(
+            node.kubelet.container_runtime_endpoint.is_none(),
+            node.proxy_mode == ProxyMode::Iptables,
+        )
+    })
+}
+
+fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    role.node
+        .as_ref()
+        .map_or_else(Vec::new, |_| node::check_kernel())
+}
+
+/// A Node whose name the API rejects would never register.
+fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    if role.node.is_none() {
+        return Vec::new();
+    }
+    let what = match role.node_name.clone().map_or_else(machine::node_name, Ok) {
+        Ok(name) if api_machinery::dns_subdomain_errors(&name).is_empty() => return Vec::new(),
+        Ok(name) => format!("{name:?} is not a valid name for a Node"),
+        Err(error) => format!("{error:#}"),
+    };
+    let fix = "give a --node-name of lower-case letters, digits, '-' and '.', which begins and ends with a letter or digit";
+    vec![PreflightFailure::fatal(what, fix)]
+}
+
+fn kubelet(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let warnings = role.node.iter().flat_map(|node| node.kubelet.warnings());
+    Vec::from_iter(
+        warnings.map(|what| PreflightFailure::warning(what, "change or remove that setting")),
+    )
+}
+
+fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let kubelet = role.node.as_ref().map(|node| &node.kubelet);
+    let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none())
+    else {
+        return Vec::new();
+    };
+    let found = node::check_registries(kubelet.runtime.private_registry.as_deref());
+    let errors = found
+        .errors
+        .into_iter()
+        .map(|what| PreflightFailure::fatal(what, "correct the file"));
+    let warnings = found
+        .warnings
+        .into_iter()
+        .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
+    errors.chain(warnings).collect()
+}
+
+fn address(options: &Options) -> Vec<PreflightFailure> {
+    let (flag, given) = match options.role.service {
+        Service::AGENT => ("--node-ip", options.node_ip),
+        _ => ("--advertise-address", options.advertise_address),
+    };
+    if let Some(error) = &options.address_error {
+        return vec![PreflightFailure::fatal(
+            format!("{error:#}"),
+            "correct the flag",
+        )];
+    }
+    if given.is_some() || options.address_search.find().is_some() {
+        return Vec::new();
+    }
+    vec![PreflightFailure::fatal(
+        "there is neither a default route nor exactly one address",
+        format!("add {flag} IP"),
+    )]
+}
+
+fn disk(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
+    let mut folders = role.data_dir.ancestors();
+    let disk = folders.find_map(|folder| DiskSpace::of(folder).ok());
+    let free = disk.map(|disk| disk.bytes.available);
+    Vec::from_iter(free.filter(|free| *free < MIN_FREE_BYTES).map(|free| {
+        let what = format!(
+            "{} has only {} MiB free",
+            role.data_dir.display(),
+            free >> 20
+        );
+        PreflightFailure::warning(what, "free up space, or add --data-dir DIR")
+    }))
+}

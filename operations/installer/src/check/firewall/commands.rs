@@ -1,0 +1,80 @@
+//! The commands that open ports to the cluster's machines, as `docs/requirements.md` has them. Pure.
+//!
+//! Each names a source: VXLAN authenticates nothing, and the other ports are nobody else's business.
+
+use ipnet::IpNet;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Firewall<'a> {
+    Ufw,
+    Firewalld,
+    Iptables,
+    /// With `FAMILY TABLE CHAIN`.
+    Nftables(&'a str),
+}
+
+/// Those that may connect.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Source {
+    pub(super) is_ipv6: bool,
+    pub(super) range: Option<IpNet>,
+    /// For the user to fill in if the range is not known, as on a cloud machine whose address has no subnet.
+    pub(super) placeholder: &'static str,
+}
+
+impl Firewall<'_> {
+    pub(super) fn open(self, ports: &[(u16, &str)], source: Source) -> Vec<String> {
+        let range = source
+            .range
+            .map_or(source.placeholder.into(), |range| range.trunc().to_string());
+        let (ip, version) = if source.is_ipv6 {
+            ("ip6", "ipv6")
+        } else {
+            ("ip", "ipv4")
+        };
+        let mut commands = Vec::new();
+        for same in ports.chunk_by(|a, b| a.1 == b.1) {
+            let numbers: Vec<String> = same.iter().map(|(port, _)| port.to_string()).collect();
+            let (protocol, each) = (same[0].1, numbers.iter());
+            match self {
+                Firewall::Ufw => commands.push(format!(
+                    "ufw allow from {range} to any port {} proto {protocol}",
+                    numbers.join(",")
+                )),
+                Firewall::Firewalld => commands.extend(each.map(|port| format!(
+                    "firewall-cmd --permanent --add-rich-rule 'rule family={version} source address={range} port port={port} protocol={protocol} accept'"
+                ))),
+                Firewall::Iptables => commands.extend(each.map(|port| {
+                    format!("{ip}tables -I INPUT -s {range} -p {protocol} --dport {port} -j ACCEPT")
+                })),
+                Firewall::Nftables(chain) => commands.extend(each.map(|port| {
+                    format!("nft insert rule {chain} {ip} saddr {range} {protocol} dport {port} accept")
+                })),
+            }
+        }
+        if matches!(self, Firewall::Firewalld) && !commands.is_empty() {
+            commands.push("firewall-cmd --reload".into());
+        }
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_the_same_commands() {
+        let manual = include_str!("../../../../../docs/requirements.md");
+        let ports = [(6443, "tcp"), (2380, "tcp"), (10250, "tcp"), (8472, "udp")];
+        let source = Source {
+            is_ipv6: false,
+            range: "192.0.2.7/24".parse().ok(),
+            placeholder: "",
+        };
+        for firewall in [Firewall::Ufw, Firewall::Firewalld] {
+            let block = format!("```sh\n{}\n```", firewall.open(&ports, source).join("\n"));
+            assert!(manual.contains(&block), "{block}");
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Whether the kernel takes the rules and devices of this node's network, and whether the cluster's addresses are free here.
+
+use cluster_settings::{ClusterSettings, Values};
+use node::PreflightFailure;
+use node_network::Preflight;
+
+use super::Options;
+
+pub async fn check(options: &Options) -> Vec<PreflightFailure> {
+    let defaults = || ClusterSettings::new(&Values::new(), options.address_search.is_ipv6).ok();
+    let settings = options.settings.clone().or_else(defaults);
+    let Some((node, settings)) = options.role.node.as_ref().zip(settings) else {
+        return Vec::new();
+    };
+    let preflight = Preflight {
+        settings,
+        proxy_mode: node.proxy_mode,
+        interface: node.network_interface.clone(),
+        has_own_runtime: node.kubelet.container_runtime_endpoint.is_none(),
+    };
+    let problems = preflight.run().await.into_iter();
+    problems
+        .map(|problem| PreflightFailure {
+            is_fatal: problem.is_fatal,
+            what: problem.cause,
+            fix: problem.fix,
+        })
+        .collect()
+}

@@ -1,0 +1,48 @@
+//! The ports that a role listens on, and whether they are free.
+
+use std::io::ErrorKind;
+use std::net::TcpListener;
+
+use node::PreflightFailure;
+
+use super::{Listener, Options};
+
+pub fn check(options: &Options) -> Vec<PreflightFailure> {
+    let service = options.role.service.init().pid();
+    let lack = |&(flag, address, port): &Listener| {
+        let error = TcpListener::bind((address, port)).err()?;
+        let fix = match error.kind() {
+            ErrorKind::AddrInUse if service.is_some_and(|pid| holds(pid, port)) => return None,
+            ErrorKind::AddrNotAvailable => "use an address that `ip address` shows".to_owned(),
+            _ => format!("stop what `ss -ltnp sport = {port}` shows, or add --{flag} PORT"),
+        };
+        Some(PreflightFailure::fatal(
+            format!("cannot listen on {address}:{port}: {}", error.kind()),
+            fix,
+        ))
+    };
+    let mut found: Vec<_> = options.listeners.iter().filter_map(lack).collect();
+    let taken = options.optional_listeners.iter().filter_map(lack);
+    found.extend(taken.map(|failure| PreflightFailure::warning(failure.what, failure.fix)));
+    found
+}
+
+/// Whether a process has a socket on this local port.
+fn holds(pid: u32, port: u16) -> bool {
+    let files = std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let files: Vec<_> = files
+        .filter_map(|file| file.path().read_link().ok())
+        .collect();
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    tables.concat().lines().any(|line| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        fields.get(9).is_some_and(|inode| {
+            fields[1].ends_with(&format!(":{port:04X}"))
+                && files.contains(&format!("socket:[{inode}]").into())
+        })
+    })
+}

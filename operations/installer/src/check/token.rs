@@ -1,0 +1,102 @@
+//! Whether the cluster accepts the join token for this role. Nothing joins.
+
+use std::time::Duration;
+
+use admin::errors::describe;
+use anyhow::{Context, Result, bail, ensure};
+use k8s_openapi::api::authorization::v1::SelfSubjectAccessReview;
+use kube::Api;
+use masters::PATH;
+use masters::join_token::{self, JoinToken};
+use masters::pre_shared::{ExchangeError, PreSharedToken, exchange};
+use node::{EnrollError, PreflightFailure, TokenClient};
+use serde_json::json;
+
+use crate::Role;
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub async fn check(role: &Role, url: &str, token: &str) -> Vec<PreflightFailure> {
+    if let Some(token) = role.pre_shared_token() {
+        return Vec::from_iter(check_pre_shared(role, url, &token).await);
+    }
+    match tokio::time::timeout(TIMEOUT, verify(role, url.trim_end_matches('/'), token)).await {
+        Ok(Ok(())) => Vec::new(),
+        Ok(Err(error)) => vec![PreflightFailure::fatal(
+            describe(&error),
+            advice(role, &error),
+        )],
+        Err(_) => vec![PreflightFailure::warning(
+            format!("{url} did not verify the token in time"),
+            "run `xebec status` on that master",
+        )],
+    }
+}
+
+/// A new token helps only if the master was reached.
+fn advice(role: &Role, error: &anyhow::Error) -> String {
+    let create = format!(
+        "run `xebec token create --role {}` on a master",
+        role.service.role
+    );
+    match error.downcast_ref() {
+        Some(EnrollError::WrongCa { .. }) => {
+            format!("name a master of the token's cluster, or {create} of this one")
+        }
+        Some(EnrollError::UnknownToken) => create,
+        None if !error.is::<kube::Error>() => create,
+        _ => "check that this address leads to a master's API, and this machine's clock".to_owned(),
+    }
+}
+
+async fn check_pre_shared(
+    role: &Role,
+    url: &str,
+    token: &PreSharedToken,
+) -> Option<PreflightFailure> {
+    Some(match exchange(url, role.token_role(), token).await.err()? {
+        ExchangeError::Unavailable(why) => PreflightFailure::warning(
+            format!("{url} cannot verify the token yet: {why}"),
+            "start that master; this machine will wait for it",
+        ),
+        error => PreflightFailure::fatal(
+            error.to_string(),
+            "give the --token that the first master was started with",
+        ),
+    })
+}
+
+async fn verify(role: &Role, url: &str, token: &str) -> Result<()> {
+    let token: JoinToken = token.parse().context("--token")?;
+    // The secret goes only to a server whose CA the token names.
+    let ca = node::cluster_ca(url, &token.ca_hash).await?;
+    let client = TokenClient {
+        server: url,
+        ca: &ca,
+        token: &token.bootstrap.to_string(),
+        headers: Vec::new(),
+        read_timeout: TIMEOUT,
+    };
+    let client = client.build()?;
+    let spec = match role.token_role() {
+        join_token::Role::Agent => {
+            json!({"resourceAttributes": {"verb": "create", "group": "certificates.k8s.io", "resource": "certificatesigningrequests"}})
+        }
+        join_token::Role::Server => {
+            json!({"nonResourceAttributes": {"verb": "post", "path": PATH}})
+        }
+        join_token::Role::Witness => {
+            json!({"nonResourceAttributes": {"verb": "post", "path": format!("{PATH}/witness")}})
+        }
+    };
+    let review: SelfSubjectAccessReview = serde_json::from_value(json!({"spec": spec}))?;
+    let review = match Api::all(client).create(&Default::default(), &review).await {
+        Err(kube::Error::Api(status)) if status.code == 401 => bail!(EnrollError::UnknownToken),
+        review => review?,
+    };
+    ensure!(
+        review.status.is_some_and(|status| status.allowed),
+        "the token is for another role"
+    );
+    Ok(())
+}

@@ -1,0 +1,27 @@
+//! `xebec halt`: ends what a stopped server or agent has left running, and deletes its data if asked.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use masters::data_dir;
+
+pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
+    ensure!(
+        machine::is_root(),
+        "stopping containers needs root: use sudo"
+    );
+    if !data_dir.exists() {
+        return Ok(());
+    }
+    // It holds each process by a file.
+    machine::process::raise_file_limit();
+    let _seized = data_dir::seize(data_dir)?;
+    node::halt(data_dir).await.context("cannot halt the node")?;
+    if purge {
+        node::wipe(data_dir)
+            .and_then(|()| node::remove_tree(&data_dir.join("server")))
+            .and_then(|()| node::remove_tree(&data_dir.join("witness")))
+            .with_context(|| format!("cannot delete the data in {}", data_dir.display()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! The settings of a master, node or witness that its installation and its checks depend on.
+
+use std::path::PathBuf;
+
+use machine::service::Service;
+use masters::join_token;
+use masters::pre_shared::PreSharedToken;
+
+/// What a machine is to be.
+pub struct Role {
+    pub service: Service,
+    pub data_dir: PathBuf,
+    /// None is the host's name.
+    pub node_name: Option<String>,
+    /// None for a machine that runs no pods.
+    pub node: Option<Node>,
+    /// The master that it joins at.
+    pub master: Option<String>,
+    /// Never empty.
+    pub token: Option<String>,
+}
+
+/// The settings of a machine's node agent.
+pub struct Node {
+    pub kubelet: kubelet_config::Settings,
+    pub proxy_mode: node::ProxyMode,
+    pub network_interface: Option<String>,
+}
+
+impl Role {
+    pub fn pre_shared_token(&self) -> Option<PreSharedToken> {
+        self.token.as_ref()?.parse().ok()
+    }
+
+    /// The role that the machine's token must allow.
+    pub(crate) fn token_role(&self) -> join_token::Role {
+        match self.service {
+            Service::SERVER => join_token::Role::Server,
+            Service::WITNESS => join_token::Role::Witness,
+            _ => join_token::Role::Agent,
+        }
+    }
+
+    /// Whether the machine is part of a cluster already.
+    pub fn has_begun(&self) -> bool {
+        let marker = match self.service {
+            Service::SERVER => "server/store",
+            Service::WITNESS => "witness/store",
+            _ => "agent/pki/ca.crt",
+        };
+        self.data_dir.join(marker).exists()
+    }
+}

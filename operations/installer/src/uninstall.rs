@@ -1,0 +1,113 @@
+//! `xebec uninstall`: undoes `xebec install`. The configuration goes last, so that a run that was interrupted can be repeated.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/reset.go`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use admin::cluster::{ClusterAccess, SHARED};
+use admin::{kubeconfig, member, poll};
+use anyhow::{Context, Result, ensure};
+use file_util::atomic_file;
+use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
+
+use crate::halt;
+
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub async fn run(purge: bool) -> Result<()> {
+    ensure!(machine::is_root(), "uninstalling needs root: use sudo");
+    let services: Vec<_> = Service::configured().collect();
+    if services.is_empty() {
+        println!("No Xebec service is installed on this machine.");
+    }
+    for service in services {
+        remove(service, purge).await?;
+    }
+    Ok(())
+}
+
+async fn remove(service: Service, purge: bool) -> Result<()> {
+    let (name, config) = (service.name(), service.config_file());
+    let data_dir = service.data_dir()?;
+    let init = service.init();
+    if purge && service == Service::SERVER && init.pid().is_some() {
+        leave_cluster(&data_dir).await.with_context(|| format!("nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {})", init.command("stop")))?;
+    }
+    init.uninstall()?;
+    halt::run(&data_dir, purge).await?;
+    let mut files = Vec::from(
+        [PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))),
+    );
+    if purge {
+        kubeconfig::root::remove(&ClusterAccess::at(&data_dir).path())?;
+        files.extend([
+            service.data_dir_record(),
+            service.environment_file(),
+            service.previous_config_file(),
+            config,
+            SHARED.into(),
+            service::OFFLINE_KEY.into(),
+            LOCAL.into(),
+            OPT.into(),
+        ]);
+    }
+    files
+        .iter()
+        .filter(|file| !service::is_read_only(file))
+        .try_for_each(|file| atomic_file::remove(file))?;
+    if purge {
+        // Only empty ones go.
+        let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);
+        let forget = match service {
+            Service::WITNESS => "xebec member remove",
+            _ => "kubectl delete node",
+        };
+        println!(
+            "{name} and its data were removed. If the cluster still exists, run: {forget} NAME"
+        );
+    } else {
+        println!(
+            "{name} and its pods are stopped. {CONFIG_DIR} and {} are kept: `xebec install {}` reuses them, `xebec uninstall \
+             --purge` deletes them.",
+            data_dir.display(),
+            service.role
+        );
+    }
+    Ok(())
+}
+
+/// Otherwise the other masters would count on this one's vote.
+async fn leave_cluster(data_dir: &Path) -> Result<()> {
+    let cluster = ClusterAccess::at(data_dir);
+    let client = cluster.client().await?;
+    let masters = poll::until(Duration::ZERO, async || member::list(&client).await).await?;
+    let own = &masters.own.id;
+    if masters
+        .members
+        .iter()
+        .all(|master| master.id == *own || !master.votes || master.witness)
+    {
+        return Ok(());
+    }
+    // This one ends when it is removed, so another one is asked.
+    let mut others = masters.members.iter().filter(|master| master.id != *own);
+    let other = others.find_map(|master| master.api_url.as_deref());
+    let other = cluster
+        .client_of(other.context("no other master is running")?)
+        .await?;
+    poll::until(LEAVE_TIMEOUT, async || {
+        if member::list(&other)
+            .await?
+            .members
+            .iter()
+            .any(|master| master.id == *own)
+        {
+            member::remove(&other, own).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    println!("This master has left its cluster.");
+    Ok(())
+}

@@ -1,0 +1,246 @@
+//! `xebec upgrade`: changes the version of every machine, one at a time. It keeps no state of its own: run again, it finds what is left.
+//!
+//! Upstream: `cmd/kubeadm/app/cmd/upgrade`.
+
+mod change;
+mod features;
+mod health;
+mod remote;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use admin::cluster::ClusterAccess;
+use admin::poll::until;
+use anyhow::{Context, Result, bail, ensure};
+use futures::{StreamExt, stream};
+use machine::service::Service;
+use masters::version;
+
+use change::Change;
+use health::Cluster;
+use remote::{Build, Remote};
+
+/// Machines that get the new version's file at the same time.
+const AT_ONCE: usize = 8;
+const UNCHANGED: &str = "nothing was changed";
+
+pub struct Options {
+    pub cluster: ClusterAccess,
+    /// Packages or binaries of the new version. Each machine uses the first that it can run.
+    pub files: Vec<PathBuf>,
+    /// Go to the version that each machine ran before the last upgrade.
+    pub rollback: bool,
+    /// Check everything and print the plan; restart nothing.
+    pub dry_run: bool,
+    /// The command that connects to a machine.
+    pub ssh: String,
+    /// The names of machines to leave out.
+    pub skip: Vec<String>,
+    /// How long to wait for a machine to become healthy.
+    pub timeout: Duration,
+    /// How long a machine must stay healthy before the next one is upgraded.
+    pub settle: Duration,
+    pub no_snapshot: bool,
+    /// Go back even if the cluster uses features that the older version ignores.
+    pub force: bool,
+}
+
+pub async fn run(args: Options) -> Result<()> {
+    for file in &args.files {
+        ensure!(file.is_file(), "{} is not a file", file.display());
+    }
+    let cluster = until(Duration::ZERO, async || {
+        let cluster = Cluster::find(&args.cluster, &args.skip).await?;
+        cluster.are_healthy(|_| true).await.map(|()| cluster)
+    });
+    let cluster = cluster.await.context(UNCHANGED)?;
+    let machines = cluster
+        .machines
+        .iter()
+        .filter(|machine| !args.skip.contains(&machine.name));
+    let remotes: Vec<_> = machines
+        .map(|machine| Remote {
+            machine,
+            ssh: &args.ssh,
+        })
+        .collect();
+    let _locked = remotes
+        .first()
+        .context("--skip excludes every machine")?
+        .lock()
+        .await
+        .context(UNCHANGED)?;
+    let outcome = upgrade(&args, &cluster, &remotes).await;
+    // The next run clears what stays.
+    let clear = async |remote: Remote<'_>| drop(remote.run(&["clear"]).await);
+    stream::iter(remotes)
+        .for_each_concurrent(AT_ONCE, clear)
+        .await;
+    outcome
+}
+
+async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> Result<()> {
+    let changes = plan(args, cluster, remotes).await.context(UNCHANGED)?;
+    if changes.is_empty() {
+        println!("Every machine runs that version already.");
+        return Ok(());
+    }
+    for (number, Change { remote, from, to }) in changes.iter().enumerate() {
+        println!("{}. {}: {from} -> {to}", number + 1, remote.machine.name);
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    prepare_rollback(args, &changes).await.context(UNCHANGED)?;
+    for (done, change) in changes.iter().enumerate() {
+        if let Err(failure) = change.carry_out(cluster, args).await {
+            bail!(
+                "stopped after {done} of {} machines: {failure:#}\nRun the same command to resume, or `xebec upgrade --rollback` to roll back.",
+                changes.len()
+            );
+        }
+    }
+    println!("Done.");
+    Ok(())
+}
+
+/// Copies the new version to every machine and validates the whole change, before any machine restarts.
+async fn plan<'a>(
+    args: &Options,
+    cluster: &Cluster,
+    remotes: &[Remote<'a>],
+) -> Result<Vec<Change<'a>>> {
+    let staged = stream::iter(remotes.iter().copied()).map(|remote| async move {
+        anyhow::Ok((
+            remote,
+            remote.running().await?,
+            stage(remote, &args.files).await?,
+        ))
+    });
+    let (mut changes, mut seen) = (Vec::new(), BTreeMap::new());
+    for staged in staged.buffered(AT_ONCE).collect::<Vec<_>>().await {
+        let (remote, running, to) = staged?;
+        let name = &remote.machine.name;
+        if let Some(other) = seen.insert(running.invocation, name) {
+            bail!("the addresses of {other} and {name} lead to the same machine");
+        }
+        version::check_step(&running.build.version, &to.version).with_context(|| name.clone())?;
+        changes.push(Change {
+            remote,
+            from: running.build,
+            to,
+        });
+    }
+    let is_one_version = changes
+        .iter()
+        .all(|change| change.to.version == changes[0].to.version);
+    ensure!(
+        args.rollback || is_one_version,
+        "the files contain different versions"
+    );
+    if !args.force {
+        let steps: BTreeSet<_> = changes
+            .iter()
+            .map(|change| (&change.from.version, &change.to.version))
+            .collect();
+        for (from, to) in steps {
+            features::check(&cluster.client().await?, from, to).await?;
+        }
+    }
+
+    Ok(in_order(changes))
+}
+
+/// The machines whose build changes, in the order of their restarts.
+fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
+    changes.retain(|change| change.from != change.to);
+    changes.sort_by_key(Change::order);
+    changes
+}
+
+/// The first file that runs on the machine; without files, its version before.
+async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
+    let mut rejections = Vec::new();
+    for file in files {
+        match remote.stage(Some(file)).await {
+            Ok(build) => return Ok(build),
+            Err(error) => rejections.push(format!("{} does not run: {error:#}", file.display())),
+        }
+    }
+    ensure!(rejections.is_empty(), "{}", rejections.join("\n"));
+    remote.stage(None).await
+}
+
+async fn prepare_rollback(args: &Options, changes: &[Change<'_>]) -> Result<()> {
+    let mut remotes = changes.iter().map(|change| change.remote);
+    if !args.no_snapshot
+        && remotes
+            .clone()
+            .any(|remote| remote.machine.service == Service::SERVER)
+    {
+        let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
+        let (remote, url) = found.context(
+            "a snapshot needs a master with a --store-client-port; use --no-snapshot to continue without one",
+        )?;
+        let file = remote.run(&["snapshot", url]).await?;
+        println!("{}: saved {file}", remote.machine.name);
+    }
+    // On all at once: after a stop half way, a rollback must not take the others to a still earlier version.
+    for change in changes.iter().filter(|_| !args.rollback) {
+        change.remote.run(&["keep"]).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::health::Machine;
+    use super::*;
+
+    #[test]
+    fn the_leader_is_the_last_master_and_nodes_never_run_a_newer_version() {
+        let machines = [
+            ("leader", Service::SERVER),
+            ("follower", Service::SERVER),
+            ("witness", Service::WITNESS),
+            ("node", Service::AGENT),
+        ]
+        .map(|(name, service)| Machine {
+            name: name.into(),
+            address: [192, 0, 2, 1].into(),
+            service,
+            leads: name == "leader",
+            has_node: false,
+            store_url: None,
+        });
+        let build = |text: &str| {
+            let (checksum, version) = text.split_once(' ').unwrap();
+            Build {
+                checksum: checksum.into(),
+                version: version.parse().unwrap(),
+            }
+        };
+        for (from, to, expected) in [
+            ("a 0.4.0", "b 0.5.0", "follower witness leader node"),
+            ("b 0.5.0", "a 0.4.0", "node follower witness leader"),
+            ("b 0.5.0", "c 0.5.0", "follower witness leader node"),
+            ("b 0.5.0", "b 0.5.0", ""),
+        ] {
+            let changes = machines.iter().map(|machine| Change {
+                remote: Remote {
+                    machine,
+                    ssh: "ssh",
+                },
+                from: build(from),
+                to: build(to),
+            });
+            let changes = in_order(changes.collect());
+            let names = changes
+                .iter()
+                .map(|change| change.remote.machine.name.as_str());
+            assert_eq!(Vec::from_iter(names).join(" "), expected, "{from} to {to}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! What a cluster uses that an older version would ignore.
+
+use admin::member;
+use anyhow::{Result, ensure};
+use cluster_settings::CRON_TIME_ZONE;
+use kube::Client;
+use masters::version::Version;
+use serde_json::Value;
+
+const V0_3: Version = Version::new(0, 3, 0);
+const V0_4: Version = Version::new(0, 4, 0);
+const V0_5: Version = Version::new(0, 5, 0);
+/// Before 0.4, a leader ignores responses that take longer.
+const MAX_ROUND_TRIP_MS_OF_0_3: u64 = 100;
+
+/// Where the cluster's settings are.
+const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/xebec-config";
+
+fn has(object: &Value, field: &str) -> bool {
+    object.pointer(field).is_some()
+}
+
+fn items<'a>(object: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    let list = object.pointer(field).and_then(Value::as_array);
+    list.into_iter().flatten()
+}
+
+async fn get(client: &Client, path: &str) -> Result<Value> {
+    let request = http::Request::get(path).body(Vec::new())?;
+    Ok(client.request(request).await?)
+}
+
+/// A master that has gone back already reports none of it.
+async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
+    let own = member::list(client).await?.own;
+    let Some(redundancy) = own.redundancy else {
+        return Ok(Vec::new());
+    };
+    let is_copy = get(client, masters::settings::PATH).await?["copy"] == true;
+    let mut needs = unknown_to_0_3(redundancy.round_trip_ms, is_copy);
+    if own
+        .snapshots
+        .is_some_and(|report| report.continuous.is_some())
+    {
+        needs.push("continuous backup".to_owned());
+    }
+    // Without their CRD there are none.
+    let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts")
+        .await
+        .unwrap_or_default();
+    if items(&charts, "/items")
+        .flat_map(|chart| items(chart, "/metadata/finalizers"))
+        .any(|name| name == "xebec.io/helm-uninstall")
+    {
+        needs.push("HelmCharts".to_owned());
+    }
+    Ok(needs)
+}
+
+fn unknown_to_0_3(round_trip_ms: u64, is_copy: bool) -> Vec<String> {
+    let mut needs = Vec::new();
+    if round_trip_ms >= MAX_ROUND_TRIP_MS_OF_0_3 {
+        needs.push(format!(
+            "timers for members that are {round_trip_ms} ms apart"
+        ));
+    }
+    if is_copy {
+        needs.push("the isolation of a restored copy".to_owned());
+    }
+    needs
+}
+
+/// Refuses a way back on which something would stop working.
+pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> {
+    ensure!(
+        !(to < from && *to < V0_3),
+        "this command does not know what Xebec {to} ignores: use the `xebec` of {from}, or add --force"
+    );
+    let is_lost = |since: &Version| to < since && since <= from;
+    let mut lost = Vec::new();
+    if is_lost(&V0_4) {
+        lost.extend(needs_0_4(client).await?);
+    }
+    if is_lost(&V0_5) && get(client, SETTINGS).await?["data"][CRON_TIME_ZONE].is_string() {
+        let cron_jobs = get(client, "/apis/batch/v1/cronjobs").await?;
+        if items(&cron_jobs, "/items").any(|cron_job| !has(cron_job, "/spec/timeZone")) {
+            lost.push(format!(
+                "--{CRON_TIME_ZONE}, for CronJobs without spec.timeZone"
+            ));
+        }
+    }
+    ensure!(
+        lost.is_empty(),
+        "Xebec {to} ignores what this cluster uses: {}; remove that, or add --force",
+        lost.join(", ")
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distant_members_and_copies_do_not_go_back_to_0_3() {
+        assert!(unknown_to_0_3(80, false).is_empty());
+        assert!(unknown_to_0_3(120, false)[0].contains("120 ms apart"));
+        assert!(unknown_to_0_3(0, true)[0].contains("copy"));
+    }
+}

@@ -1,0 +1,328 @@
+//! The cluster's machines and their health, as any version's API reports them.
+
+use std::net::IpAddr;
+
+use admin::cluster::ClusterAccess;
+use admin::{member, status};
+use anyhow::{Context, Result, bail, ensure};
+use api_machinery::ObjectExt;
+use futures::future::{select_ok, try_join_all};
+use health::Problem;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::api::{ListParams, Request};
+use kube::{Api, Client, ResourceExt};
+use machine::service::Service;
+use masters::redundancy::Redundancy;
+use masters::socket_address;
+use serde_json::Value;
+
+pub struct Machine {
+    pub name: String,
+    pub address: IpAddr,
+    pub service: Service,
+    pub leads: bool,
+    pub has_node: bool,
+    /// Where a master serves etcd's API.
+    pub store_url: Option<String>,
+}
+
+impl Machine {
+    /// Whether quorum counts on it.
+    pub fn votes(&self) -> bool {
+        self.service != Service::AGENT
+    }
+
+    fn of_witness(member: member::Member) -> Result<Self> {
+        let address = member.peer_urls.iter().find_map(|url| socket_address(url));
+        Ok(Self {
+            address: address.context("the witness has no address")?.ip(),
+            name: member.name,
+            service: Service::WITNESS,
+            leads: false,
+            has_node: false,
+            store_url: None,
+        })
+    }
+}
+
+pub struct Cluster {
+    /// Masters first, each kind by name.
+    pub machines: Vec<Machine>,
+    masters: Vec<(String, Client)>,
+}
+
+impl Cluster {
+    /// Nodes in `skipped`, and those that run a kubelet, are no concern.
+    pub async fn find(args: &ClusterAccess, skipped: &[String]) -> Result<Self> {
+        let client = args.client().await?;
+        let mut members = member::list(&client).await?.members;
+        members.sort_by(|a, b| (a.witness, &a.name).cmp(&(b.witness, &b.name)));
+        let mut nodes = status::nodes(&client).await?;
+        for name in skipped {
+            let is_known = members.iter().any(|member| member.name == *name)
+                || nodes.iter().any(|node| node.name_any() == *name);
+            ensure!(is_known, "--skip: the cluster has no machine {name:?}");
+        }
+        nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
+        let (mut machines, mut masters) = (Vec::new(), Vec::new());
+        for member in members {
+            if member.witness {
+                machines.push(Machine::of_witness(member)?);
+                continue;
+            }
+            let url = member.api_url.with_context(|| {
+                format!(
+                    "the master {} is down: start it, or run `xebec member remove {}`",
+                    member.name, member.id
+                )
+            })?;
+            masters.push((member.name.clone(), args.client_of(&url).await?));
+            machines.push(Machine {
+                address: socket_address(&url)
+                    .context("a master has no address")?
+                    .ip(),
+                service: Service::SERVER,
+                leads: member.leads,
+                has_node: nodes
+                    .extract_if(.., |node| node.name_any() == member.name)
+                    .count()
+                    > 0,
+                store_url: member.client_urls.into_iter().next(),
+                name: member.name,
+            });
+        }
+        for node in nodes {
+            let name = node.name_any();
+            machines.push(Machine {
+                address: address_of(&node)
+                    .with_context(|| format!("the node {name} has no InternalIP"))?,
+                name,
+                service: Service::AGENT,
+                leads: false,
+                has_node: true,
+                store_url: None,
+            });
+        }
+        Ok(Self { machines, masters })
+    }
+
+    /// A master that serves now.
+    pub async fn client(&self) -> Result<Client> {
+        let asked = self.masters.iter().map(|(_, client)| {
+            Box::pin(async move { serves(client).await.map(|()| client.clone()) })
+        });
+        Ok(select_ok(asked).await?.0)
+    }
+
+    /// These masters serve current data, and vote. The witness, if it is meant, has caught up.
+    pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+        let voters = || self.machines.iter().filter(|machine| machine.votes());
+        if let Some(witness) =
+            voters().find(|one| one.service == Service::WITNESS && which(&one.name))
+        {
+            let members = member::list(&self.client().await?).await?.members;
+            let is_well =
+                |member: &member::Member| member.problems.as_ref().is_some_and(Vec::is_empty);
+            ensure!(
+                members.iter().any(is_well),
+                "the witness {} is not healthy: see `xebec status`",
+                witness.name
+            );
+        }
+        let asked =
+            self.masters
+                .iter()
+                .filter(|(name, _)| which(name))
+                .map(async |(name, client)| {
+                    serves(client)
+                        .await
+                        .with_context(|| format!("the master {name}"))?;
+                    let member::Members { members, own } = member::list(client).await?;
+                    if let Some((who, problem)) =
+                        own.redundancy.and_then(|view| first_problem(view, &which))
+                    {
+                        bail!("{who}: {problem}");
+                    }
+                    let is_whole = members.len() == voters().count()
+                        && members.iter().all(|member| member.votes);
+                    ensure!(is_whole, "a master is joining or leaving");
+                    let is_announced = members
+                        .iter()
+                        .any(|member| member.name == *name && member.api_url.is_some());
+                    ensure!(is_announced, "the master {name} has no heartbeat");
+                    Ok(())
+                });
+        try_join_all(asked).await.map(drop)
+    }
+
+    /// These machines serve, and their nodes are Ready.
+    pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
+        self.masters_serve(&which).await?;
+        for node in status::nodes(&self.client().await?).await? {
+            let name = node.name_any();
+            let counts = which(&name)
+                && self
+                    .machines
+                    .iter()
+                    .any(|machine| machine.has_node && machine.name == name);
+            ensure!(
+                !counts || status::is_ready(&node),
+                "the node {name} is not Ready"
+            );
+        }
+        Ok(())
+    }
+
+    /// When a node's agent last reported.
+    pub async fn heartbeat(&self, node: &str) -> Result<Option<MicroTime>> {
+        let leases = Api::<Lease>::namespaced(self.client().await?, "kube-node-lease");
+        Ok(leases
+            .get_opt(node)
+            .await?
+            .and_then(|lease| lease.spec?.renew_time))
+    }
+
+    /// The pods of a node that are meant to keep running.
+    pub async fn pods(&self, node: &str) -> Result<Vec<PodState>> {
+        let of_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
+        // Untyped: a reader of the type `Pod` adds most of a megabyte to the binary.
+        let request = Request::new("/api/v1/pods").list(&of_node)?;
+        let pods: Value = self.client().await?.request(request).await?;
+        Ok(pods
+            .list(&["items"])
+            .iter()
+            .filter_map(PodState::of)
+            .collect())
+    }
+}
+
+/// A problem of one of these members. That the cluster has only two voters is no reason against an upgrade.
+fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(String, Problem)> {
+    let is_meant = |who: &str| who.split_once(' ').is_some_and(|(_, name)| which(name));
+    view.problems.into_iter().find(|(who, _)| is_meant(who))
+}
+
+/// A list is answered only by a master that has caught up with the leader.
+async fn serves(client: &Client) -> Result<()> {
+    status::api(client).await?;
+    Api::<Node>::all(client.clone())
+        .list(&ListParams::default().limit(1))
+        .await?;
+    Ok(())
+}
+
+fn runs_xebec(node: &Node) -> bool {
+    let info = node
+        .status
+        .as_ref()
+        .and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| info.kubelet_version.contains("+xebec"))
+}
+
+/// Parsed, since a node writes it itself and it goes into a command line.
+fn address_of(node: &Node) -> Option<IpAddr> {
+    let mut addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
+    addresses
+        .find(|address| address.type_ == "InternalIP")?
+        .address
+        .parse()
+        .ok()
+}
+
+pub struct PodState {
+    uid: String,
+    name: String,
+    is_ready: bool,
+    restarts: i64,
+}
+
+impl PodState {
+    fn of(pod: &Value) -> Option<Self> {
+        let goes_on = !pod.is_being_deleted() && pod.text(&["spec", "restartPolicy"]) == "Always";
+        let containers = pod.list(&["status", "containerStatuses"]);
+        goes_on.then(|| Self {
+            uid: pod.uid().to_owned(),
+            name: format!("{}/{}", pod.namespace(), pod.name()),
+            is_ready: !containers.is_empty()
+                && containers
+                    .iter()
+                    .all(|container| container.flag(&["ready"])),
+            restarts: containers
+                .iter()
+                .filter_map(|container| container.number(&["restartCount"]))
+                .sum(),
+        })
+    }
+}
+
+/// Pods that were ready are so still, with the same containers.
+pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
+    for was in before.iter().filter(|was| was.is_ready) {
+        if let Some(is) = now.iter().find(|is| is.uid == was.uid) {
+            ensure!(
+                is.restarts == was.restarts,
+                "a container of the pod {} has restarted",
+                is.name
+            );
+            ensure!(is.is_ready, "the pod {} is no longer ready", is.name);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_problem_of_a_member_that_must_serve_stops_an_upgrade() {
+        for (who, stops) in [
+            ("master a", true),
+            ("witness w", true),
+            ("master restarting", false),
+            ("masters", false),
+        ] {
+            let problem = Problem {
+                check: String::new(),
+                cause: String::new(),
+                fix: String::new(),
+            };
+            let view = Redundancy {
+                problems: vec![(who.to_owned(), problem)],
+                ..Redundancy::default()
+            };
+            assert_eq!(
+                first_problem(view, |name| name != "restarting").is_some(),
+                stops,
+                "{who}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_harm_to_ready_pods_is_a_doubt() {
+        let pod = |(uid, is_ready, restarts): (&str, bool, i64)| {
+            [PodState {
+                uid: uid.into(),
+                name: String::new(),
+                is_ready,
+                restarts,
+            }]
+        };
+        for (before, now, is_well) in [
+            (("a", true, 1), ("a", true, 1), true),
+            (("a", true, 1), ("a", true, 2), false),
+            (("a", true, 1), ("a", false, 1), false),
+            (("a", false, 1), ("a", false, 2), true),
+            (("a", true, 1), ("b", false, 0), true),
+        ] {
+            assert_eq!(
+                unharmed(&pod(before), &pod(now)).is_ok(),
+                is_well,
+                "{before:?} {now:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Runs the steps of `steps.sh` on a machine: over SSH, or directly if it is this one (docs/adr/0040).
+
+use std::fmt;
+use std::fs::File;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use masters::version::Version;
+use tokio::io::AsyncReadExt;
+use tokio::process::{Child, Command};
+
+use super::health::Machine;
+
+const STEPS: &str = include_str!("steps.sh");
+/// Enough to send a package over a slow link.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// A binary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Build {
+    pub checksum: String,
+    pub version: Version,
+}
+
+impl Build {
+    fn parse(text: &str) -> Result<Self> {
+        let parts = text
+            .split_once(' ')
+            .and_then(|(checksum, version)| Some((checksum.to_owned(), version.parse().ok()?)));
+        let (checksum, version) = parts.context("this is not a Xebec binary")?;
+        Ok(Self { checksum, version })
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({:.7})", self.version, self.checksum)
+    }
+}
+
+/// One start of a service.
+#[derive(PartialEq, Eq)]
+pub struct Running {
+    pub invocation: String,
+    pub build: Build,
+}
+
+#[derive(Clone, Copy)]
+pub struct Remote<'a> {
+    pub machine: &'a Machine,
+    pub ssh: &'a str,
+}
+
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Makes OpenSSH give up on a dead link after 30 s. The first value of an option wins, so the user's own hold.
+fn with_keepalive(command: &str) -> String {
+    let program = command.split_whitespace().next().unwrap_or_default();
+    match program.rsplit('/').next() {
+        Some("ssh") => format!("{command} -o ServerAliveInterval=5 -o ServerAliveCountMax=6"),
+        _ => command.to_owned(),
+    }
+}
+
+impl Remote<'_> {
+    fn spawn(self, step: &[&str], input: Stdio) -> Result<Child> {
+        let words = [&[STEPS, "xebec", self.machine.service.role], step].concat();
+        let words: Vec<_> = words.into_iter().map(quoted).collect();
+        let mut line = format!(
+            "exec $([ $(id -u) = 0 ] || echo sudo -n) sh -c {}",
+            words.join(" ")
+        );
+        if !machine::has_address(self.machine.address) {
+            line = format!(
+                "exec {} {} {}",
+                with_keepalive(self.ssh),
+                self.machine.address,
+                quoted(&line)
+            );
+        }
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", &line])
+            .stdin(input)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        Ok(command.kill_on_drop(true).spawn()?)
+    }
+
+    async fn finish(self, child: Child) -> Result<String> {
+        let Machine { name, address, .. } = self.machine;
+        let ended = tokio::time::timeout(STEP_TIMEOUT, child.wait_with_output()).await;
+        let ended = ended.with_context(|| format!("{name} ({address}) does not respond"))??;
+        let said = String::from_utf8_lossy(&ended.stderr);
+        let hint = if ended.status.code() == Some(255) {
+            " (--ssh sets the command that connects to machines)"
+        } else {
+            ""
+        };
+        ensure!(
+            ended.status.success(),
+            "{name} ({address}): {}{hint}",
+            said.trim()
+        );
+        Ok(String::from_utf8_lossy(&ended.stdout).trim().to_owned())
+    }
+
+    pub async fn run(self, step: &[&str]) -> Result<String> {
+        self.finish(self.spawn(step, Stdio::null())?).await
+    }
+
+    /// Keeps other upgrades out until the response is dropped, or this process ends.
+    pub async fn lock(self) -> Result<Child> {
+        let mut child = self.spawn(&["lock"], Stdio::piped())?;
+        if child
+            .stdout
+            .as_mut()
+            .context("piped")?
+            .read_u8()
+            .await
+            .is_err()
+        {
+            self.finish(child).await?;
+            bail!("--ssh: the command exited without running anything");
+        }
+        Ok(child)
+    }
+
+    pub async fn running(self) -> Result<Running> {
+        let said = self.run(&["running"]).await?;
+        let (invocation, build) = said
+            .lines()
+            .last()
+            .and_then(|line| line.split_once(' '))
+            .unwrap_or_default();
+        Ok(Running {
+            invocation: invocation.to_owned(),
+            build: Build::parse(build)?,
+        })
+    }
+
+    /// Brings a file there, or else takes the version before, and tries whether it runs.
+    pub async fn stage(self, file: Option<&Path>) -> Result<Build> {
+        let (kind, input) = match file {
+            None => ("previous", Stdio::null()),
+            Some(file) => {
+                let kind = ["deb", "rpm", "gz"]
+                    .into_iter()
+                    .find(|kind| file.extension().is_some_and(|has| has == *kind));
+                (kind.unwrap_or("binary"), File::open(file)?.into())
+            }
+        };
+        let said = self.finish(self.spawn(&["stage", kind], input)?).await?;
+        Build::parse(said.lines().last().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_openssh_gets_its_options() {
+        for (command, gets) in [("ssh", true), ("/bin/ssh -l a", true), ("tsh ssh", false)] {
+            let line = super::with_keepalive(command);
+            assert!(line.starts_with(command));
+            assert_eq!(line.contains("ServerAliveInterval"), gets, "{line}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! An address that comes late or changes, as with DHCP. While there is none, the check `address` fails.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use health::{Check, Health};
+use tokio::time::sleep;
+
+use crate::detect::{Assigned, Search, addresses};
+
+const POLL: Duration = Duration::from_secs(1);
+/// A new address on the same interface counts after so many polls.
+const SAME_INTERFACE_POLLS: u32 = 3;
+/// One on another interface after so many: the first link may only be down for a moment.
+const OTHER_INTERFACE_POLLS: u32 = 60;
+
+fn check(health: &Health) -> Check {
+    health.check(
+        "address",
+        "check the link and DHCP (`ip address`, `ip route`); on a machine with several addresses and no default route, set \
+         --advertise-address on a master, --node-ip on a node",
+    )
+}
+
+/// The default address, as soon as there is one.
+pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
+    let check = check(health);
+    loop {
+        if let Some((_, address)) = search.assigned() {
+            check.pass();
+            return address;
+        }
+        let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
+        match &search.interface {
+            Some(name) => check.fail(format_args!("waiting for an address: --network-interface {name} has no {family} address")),
+            None => check.fail(format_args!(
+                "waiting for an address: there is neither a default route nor exactly one address ({family})"
+            )),
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Waits until the process can listen on the address that `flag` names.
+pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
+    let check = check(health);
+    while UdpSocket::bind((address, 0)).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable) {
+        check.fail_with_fix(
+            format_args!("waiting for {address}: no interface of this machine has it"),
+            format_args!(
+                "bring the interface up, or set {flag} to an address that `ip address` shows"
+            ),
+        );
+        sleep(POLL).await;
+    }
+    check.pass();
+}
+
+/// Returns the new default address once the machine has lost `current`. As long as it has `current`, no change of routes
+/// counts, such as a VPN's.
+pub async fn address_changed(
+    current: IpAddr,
+    interface: Option<String>,
+    health: &Health,
+) -> IpAddr {
+    let search = Search {
+        is_ipv6: current.is_ipv6(),
+        interface,
+    };
+    let (check, mut change) = (check(health), Change::default());
+    loop {
+        let held = addresses().find(|(_, own)| *own == current);
+        let candidate = search.assigned();
+        // A link-local address only stands in until DHCP responds.
+        let is_replaced =
+            is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
+        match held {
+            Some(_) => check.pass(),
+            None => check.fail(format_args!(
+                "this machine no longer has its address {current}"
+            )),
+        }
+        let held = held
+            .filter(|_| !is_replaced)
+            .map(|(interface, _)| interface);
+        if let Some(new) = change.observe(held, candidate) {
+            tracing::warn!(old = %current, %new, "this machine's address has changed: restarting with the new one");
+            return new;
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(address) if address.is_link_local())
+}
+
+/// Decides from one poll after another whether the address has changed.
+#[derive(Default)]
+struct Change {
+    /// Where the current address was seen last.
+    interface: Option<String>,
+    /// What would replace it, and in how many polls in a row.
+    pending: Option<(Assigned, u32)>,
+}
+
+impl Change {
+    /// `held` is the interface that has the current address.
+    fn observe(&mut self, held: Option<String>, candidate: Option<Assigned>) -> Option<IpAddr> {
+        let before = self.pending.take();
+        if held.is_some() {
+            self.interface = held;
+            return None;
+        }
+        let candidate = candidate.filter(|(_, address)| !is_link_local(*address))?;
+        let before = before.filter(|(pending, _)| *pending == candidate);
+        let polls = before.map_or(0, |(_, polls)| polls) + 1;
+        let needed = if self.interface.as_ref() == Some(&candidate.0) {
+            SAME_INTERFACE_POLLS
+        } else {
+            OTHER_INTERFACE_POLLS
+        };
+        let address = candidate.1;
+        self.pending = Some((candidate, polls));
+        (polls >= needed).then_some(address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each phase: how many polls, whether eth0 has the current address, and the default address with its interface.
+    fn changed_at(phases: &[(usize, bool, &str)]) -> Option<usize> {
+        let mut change = Change::default();
+        change.observe(Some("eth0".into()), None);
+        let mut polls = phases.iter().flat_map(|p| std::iter::repeat_n(p, p.0));
+        let at = polls.position(|(_, is_held, default)| {
+            let default = default.split_once(' ');
+            let default = default.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
+            change
+                .observe(is_held.then(|| "eth0".into()), default)
+                .is_some()
+        });
+        at.map(|at| at + 1)
+    }
+
+    #[test]
+    fn only_a_lasting_replacement_is_a_change() {
+        let (new, other) = ("eth0 192.0.2.9", "wlan0 198.51.100.9");
+        assert_eq!(changed_at(&[(9, false, new)]), Some(3), "a new DHCP lease");
+        assert_eq!(changed_at(&[(99, false, ""), (9, false, new)]), Some(102));
+        assert_eq!(changed_at(&[(99, true, other)]), None, "a VPN");
+        assert_eq!(changed_at(&[(99, false, "eth0 169.254.0.9")]), None);
+        let flaps = [(40, false, other), (1, true, other), (40, false, other)];
+        assert_eq!(changed_at(&flaps), None, "a link that is down for a while");
+        assert_eq!(changed_at(&[(99, false, other)]), Some(60));
+    }
+}

@@ -1,0 +1,63 @@
+//! What the machine says about itself: its name, the address that others reach it at, and what its programs print.
+//!
+//! The modules are Xebec as a service of the machine: its files and init system (`service`), its data disk, its process, and the
+//! socket at which it reports its problems.
+
+mod address;
+pub mod data_disk;
+mod detect;
+pub mod health_socket;
+pub mod process;
+pub mod service;
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+
+pub use address::{address_changed, wait_for_address, wait_until_assigned};
+pub use detect::{Search, has_only_ipv6, second_address};
+
+/// The host's name in the form that node names have.
+pub fn node_name() -> Result<String> {
+    let name =
+        std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
+    Ok(name.trim().to_lowercase())
+}
+
+/// The IANA name of the machine's time zone; `UTC` if it has none.
+pub fn time_zone() -> String {
+    let zone = jiff::tz::TimeZone::try_system().ok();
+    let name = zone.as_ref().and_then(|zone| zone.iana_name());
+    let name = name.filter(|name| *name != "Etc/UTC" && jiff::tz::TimeZone::get(name).is_ok());
+    name.unwrap_or("UTC").to_owned()
+}
+
+/// Whether this machine is the one with that address.
+pub fn has_address(address: IpAddr) -> bool {
+    address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
+}
+
+/// The address that a master advertises, if its flags decide it.
+pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
+    given.or((!bound.is_unspecified()).then_some(bound))
+}
+
+/// Runs one of the machine's programs; what it printed.
+pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
+    let path =
+        node::find_program(program).with_context(|| format!("{program} is not installed"))?;
+    let ran = std::process::Command::new(path).args(arguments).output()?;
+    let said = String::from_utf8_lossy(&ran.stderr);
+    ensure!(
+        ran.status.success(),
+        "{program} {}: {}",
+        arguments.join(" "),
+        said.trim()
+    );
+    Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+}
+
+/// Whether this process may do what running containers needs.
+pub fn is_root() -> bool {
+    std::fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0)
+}

@@ -1,0 +1,178 @@
+//! The services of a master, a node and a witness: their files, and the init system that runs them.
+
+mod openrc;
+mod systemd;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use file_util::atomic_file;
+use flag_sources::config_file::Configuration;
+use flag_sources::{Flag, Flags, ValueType};
+use masters::data_dir::DATA_DIR;
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
+use crate::output;
+pub use openrc::is_shutting_down as openrc_is_shutting_down;
+pub use systemd::runs as systemd_runs;
+
+pub const CONFIG_DIR: &str = "/etc/xebec";
+/// The default of `--offline-key-file`.
+pub const OFFLINE_KEY: &str = "/etc/xebec/offline.key";
+/// Where a package has the binary.
+pub const PACKAGED: &str = "/usr/bin/xebec";
+/// Where it is without a package.
+pub const LOCAL: &str = "/usr/local/bin/xebec";
+/// Where it is if `/usr` is read-only.
+pub const OPT: &str = "/opt/bin/xebec";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Stopped,
+    Starting,
+    Ready,
+    /// The process has ended by itself.
+    Exited,
+}
+
+/// What commands need of an init system, for one service.
+pub trait InitSystem: Send + Sync {
+    /// Whether the machine was booted with it.
+    fn is_booted(&self) -> bool;
+    /// Writes the service's definition, and returns whether it has changed. The service must wait for the disks of both directories.
+    fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>)
+    -> Result<bool>;
+    fn enable(&self) -> Result<()>;
+    /// Stops and disables the service, and removes its definition.
+    fn uninstall(&self) -> Result<()>;
+    /// Does not wait until the service is ready.
+    fn restart(&self) -> Result<()>;
+    fn stop(&self) -> Result<()>;
+    /// With an id that changes at each start.
+    fn state(&self) -> Result<(String, State)>;
+    fn pid(&self) -> Option<u32>;
+    /// The command that prints the end of the log.
+    fn log_command(&self, lines: usize) -> String;
+    /// Where an operator finds the log.
+    fn log_hint(&self) -> String;
+    /// What an operator types for an action such as `stop`.
+    fn command(&self, action: &str) -> String;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Service {
+    /// The subcommand that it runs.
+    pub role: &'static str,
+    /// Its unit, for a binary at [`LOCAL`].
+    pub unit: &'static str,
+}
+
+impl Service {
+    pub const SERVER: Self = Self {
+        role: "server",
+        unit: include_str!("../../../packaging/systemd/xebec-server.service"),
+    };
+    pub const AGENT: Self = Self {
+        role: "agent",
+        unit: include_str!("../../../packaging/systemd/xebec-agent.service"),
+    };
+    pub const WITNESS: Self = Self {
+        role: "witness",
+        unit: include_str!("../../../packaging/systemd/xebec-witness.service"),
+    };
+    pub const ALL: [Self; 3] = [Self::SERVER, Self::AGENT, Self::WITNESS];
+
+    /// Those that this machine is configured for.
+    pub fn configured() -> impl Iterator<Item = Self> {
+        Self::ALL
+            .into_iter()
+            .filter(|service| service.config_file().exists())
+    }
+
+    pub fn name(self) -> String {
+        format!("xebec-{}", self.role)
+    }
+
+    pub fn config_file(self) -> PathBuf {
+        format!("{CONFIG_DIR}/{}.yaml", self.role).into()
+    }
+
+    /// The configuration as it was before `xebec install` last changed it.
+    pub fn previous_config_file(self) -> PathBuf {
+        self.config_file().with_extension("yaml.previous")
+    }
+
+    pub fn environment_file(self) -> PathBuf {
+        self.config_file().with_extension("env")
+    }
+
+    /// Names the data directory once the service has data there.
+    pub fn data_dir_record(self) -> PathBuf {
+        self.config_file().with_extension("data-dir")
+    }
+
+    /// The data directory of its configuration.
+    pub fn data_dir(self) -> Result<PathBuf> {
+        let flag = Flag {
+            name: "data-dir".into(),
+            value_type: ValueType::Text,
+            ..Flag::default()
+        };
+        let settings =
+            Configuration::WithDropIns(&self.config_file()).entries(&Flags(vec![flag]))?;
+        let named = settings.get("data-dir").and_then(|(_, dir)| dir.as_str());
+        // A service runs in the root directory.
+        Ok(Path::new("/").join(named.unwrap_or(DATA_DIR)))
+    }
+
+    /// The data directory that a flag names, or else that of the installed service, or else the default one.
+    pub fn find_data_dir(named: Option<&Path>) -> Result<PathBuf> {
+        match (named, Self::configured().next()) {
+            (Some(named), _) => Ok(named.to_owned()),
+            (None, Some(service)) => service.data_dir(),
+            (None, None) => Ok(DATA_DIR.into()),
+        }
+    }
+
+    pub fn has_packaged_unit(self) -> bool {
+        Path::new(&format!("/lib/systemd/system/{}.service", self.name())).exists()
+    }
+
+    /// The service under this machine's init system. In an image that is being built, that is the one that is installed.
+    pub fn init(self) -> Box<dyn InitSystem> {
+        let has = |program| node::find_program(program).is_some();
+        if !systemd_runs() && (openrc::runs() || has("openrc-run") && !has("systemctl")) {
+            Box::new(openrc::OpenRc(self))
+        } else {
+            Box::new(systemd::Systemd(self))
+        }
+    }
+
+    /// Advice for when it does not respond.
+    pub fn where_to_look(self) -> String {
+        let init = self.init();
+        format!("see `{}` and `{}`", init.command("status"), init.log_hint())
+    }
+
+    /// The end of what it has logged.
+    pub fn log(self) -> String {
+        output("sh", &["-c", &self.init().log_command(8)]).unwrap_or_default()
+    }
+}
+
+/// Whether a file, which need not exist, is on a read-only file system.
+pub fn is_read_only(file: &Path) -> bool {
+    let mounted = file.ancestors().find_map(|path| statvfs(path).ok());
+    mounted.is_some_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+/// Writes a file if it differs; whether it did.
+pub fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
+    if fs::read(file).is_ok_and(|there| there == content) {
+        return Ok(false);
+    }
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    atomic_file::write(file, content, mode)?;
+    Ok(true)
+}

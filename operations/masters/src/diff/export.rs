@@ -1,0 +1,95 @@
+//! Prepares the objects of a master's old data for `kubectl apply`. Pure.
+
+use std::collections::HashSet;
+
+use api_machinery::{ObjectExt, ObjectMutExt};
+use serde_json::Value;
+
+/// Sorts the objects and removes their UIDs, so that they can be created again in this order.
+pub fn prepare_export(objects: &mut [Value]) {
+    objects.sort_by_key(order_of_creation);
+    forget_uids(objects);
+}
+
+/// Objects come after what contains them, and workloads after their claims, which controllers would replace with empty ones.
+fn order_of_creation(object: &Value) -> usize {
+    const FIRST: [&str; 7] = [
+        "Namespace",
+        "CustomResourceDefinition",
+        "PersistentVolume",
+        "PersistentVolumeClaim",
+        "ServiceAccount",
+        "Secret",
+        "ConfigMap",
+    ];
+    let position = FIRST.iter().position(|kind| *kind == object.kind());
+    position.unwrap_or(FIRST.len())
+}
+
+/// Prepares objects to be created again, with new UIDs. A reference to an old UID would have the garbage collector delete a
+/// dependent, and would release a volume.
+fn forget_uids(objects: &mut [Value]) {
+    let uids: HashSet<String> = objects.iter().map(|one| one.uid().to_owned()).collect();
+    let is_exported = |reference: &Value| uids.contains(reference.text(&["uid"]));
+    for object in objects {
+        for field in ["uid", "resourceVersion", "managedFields"] {
+            object.remove_field(&["metadata", field]);
+        }
+        if let Some(Value::Array(owners)) = object.pointer_mut("/metadata/ownerReferences") {
+            owners.retain(|owner| !is_exported(owner));
+        }
+        // The two then bind by their names.
+        match object.kind() {
+            "PersistentVolume" if is_exported(&object["spec"]["claimRef"]) => {
+                object.remove_field(&["spec", "claimRef", "uid"]);
+                object.remove_field(&["spec", "claimRef", "resourceVersion"]);
+            }
+            "PersistentVolumeClaim" => {
+                object.remove_field(&[
+                    "metadata",
+                    "annotations",
+                    "pv.kubernetes.io/bind-completed",
+                ]);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn claims_are_exported_after_their_namespace_and_before_their_workloads() {
+        let kinds = [
+            "Namespace",
+            "PersistentVolume",
+            "PersistentVolumeClaim",
+            "StatefulSet",
+        ];
+        let places = kinds.map(|kind| order_of_creation(&json!({"kind": kind})));
+        assert!(places.is_sorted_by(|one, next| one < next), "{places:?}");
+    }
+
+    #[test]
+    fn exported_objects_refer_to_no_uid_that_changes() {
+        let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
+        let mut objects = [
+            json!({"kind": "StatefulSet", "metadata": {"uid": "set", "resourceVersion": "1"}}),
+            json!({"kind": "PersistentVolumeClaim", "metadata": {"uid": "claim", "annotations": annotations, "ownerReferences": [{"uid": "set"}, {"uid": "other"}]}}),
+            json!({"kind": "PersistentVolume", "metadata": {"uid": "a"}, "spec": {"claimRef": {"name": "data", "uid": "claim", "resourceVersion": "2"}}}),
+            json!({"kind": "PersistentVolume", "metadata": {"uid": "b"}, "spec": {"claimRef": {"uid": "other"}}}),
+        ];
+        forget_uids(&mut objects);
+        let expected = [
+            json!({"kind": "StatefulSet", "metadata": {}}),
+            json!({"kind": "PersistentVolumeClaim", "metadata": {"annotations": {}, "ownerReferences": [{"uid": "other"}]}}),
+            json!({"kind": "PersistentVolume", "metadata": {}, "spec": {"claimRef": {"name": "data"}}}),
+            json!({"kind": "PersistentVolume", "metadata": {}, "spec": {"claimRef": {"uid": "other"}}}),
+        ];
+        assert_eq!(objects, expected);
+    }
+}

@@ -1,0 +1,357 @@
+//! The embedded datastore, behind the trait that the control plane knows.
+//!
+//! Upstream: `staging/src/k8s.io/apiserver/pkg/storage/etcd3`.
+
+mod essential;
+
+use std::path::PathBuf;
+
+use api_server::{
+    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
+    Txn, TxnResult, WatchBatch,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use raft_store as store;
+use tokio::sync::watch;
+
+use crate::{Versions, keep_bundle};
+use essential::is_essential;
+
+/// A member of the embedded store as the control plane's datastore.
+pub struct EmbeddedStore {
+    store: store::Store,
+    applied: watch::Receiver<Revision>,
+    /// `DATA_DIR/server`
+    server: PathBuf,
+    versions: Versions,
+}
+
+impl EmbeddedStore {
+    pub fn new(store: store::Store, server: PathBuf, versions: Versions) -> Self {
+        let mut source = store.applied();
+        let (sender, applied) = watch::channel(revision(*source.borrow_and_update()));
+        tokio::spawn(async move {
+            while source.changed().await.is_ok() {
+                if sender.send(revision(*source.borrow_and_update())).is_err() {
+                    return;
+                }
+            }
+        });
+        Self {
+            store,
+            applied,
+            server,
+            versions,
+        }
+    }
+
+    /// A revision never changes, so a member that has applied it reads it without a round trip to the leader.
+    /// Revision 0 means the newest one, which only the leader knows.
+    fn has_applied(&self, at: Revision) -> bool {
+        (1..=*self.applied.borrow()).contains(&at)
+    }
+}
+
+/// The fence of a leader: the Raft term that it was elected in.
+pub fn fence_of_term(term: u64) -> Bytes {
+    Bytes::copy_from_slice(&term.to_be_bytes())
+}
+
+fn parse_fence(fence: &[u8]) -> Result<store::Fence, StoreError> {
+    let term = fence
+        .try_into()
+        .map_err(|_| StoreError::Internal("malformed fencing token".into()))?;
+    Ok(store::Fence::term(u64::from_be_bytes(term)))
+}
+
+/// The store counts in i64 as etcd does; its revisions are never negative.
+fn revision(revision: i64) -> Revision {
+    revision.max(0) as Revision
+}
+
+fn to_signed(revision: Revision) -> i64 {
+    i64::try_from(revision).unwrap_or(i64::MAX)
+}
+
+fn range(range: KeyRange) -> store::KeyRange {
+    if range.end.is_empty() {
+        store::KeyRange {
+            key: range.start,
+            end: store::RangeEnd::Unbounded,
+        }
+    } else {
+        store::KeyRange::span(range.start, range.end)
+    }
+}
+
+fn entry(kv: store::KeyValue) -> Entry {
+    Entry {
+        key: kv.key,
+        value: kv.value,
+        create_revision: revision(kv.create_revision),
+        mod_revision: revision(kv.mod_revision),
+        lease: kv.lease,
+    }
+}
+
+fn compare(compare: Compare) -> store::Compare {
+    let (key, target) = match compare {
+        Compare::ModRevision { key, revision } => {
+            (key, store::CompareTarget::ModRevision(to_signed(revision)))
+        }
+        Compare::CreateRevision { key, revision } => (
+            key,
+            store::CompareTarget::CreateRevision(to_signed(revision)),
+        ),
+    };
+    store::Compare {
+        range: store::KeyRange::single(key),
+        op: store::CompareOp::Equal,
+        target,
+    }
+}
+
+fn operation(op: Op) -> store::RequestOp {
+    match op {
+        Op::Get { key } => store::RequestOp::Range(store::RangeRequest {
+            range: store::KeyRange::single(key),
+            ..Default::default()
+        }),
+        Op::Put { key, value, lease } => store::RequestOp::Put(store::PutRequest {
+            key,
+            value,
+            lease,
+            ..Default::default()
+        }),
+        Op::Delete { key } => store::RequestOp::DeleteRange(store::DeleteRangeRequest {
+            range: store::KeyRange::single(key),
+            prev_kv: false,
+        }),
+    }
+}
+
+fn error(error: store::Error) -> StoreError {
+    use store::Error;
+    match error {
+        Error::Compacted { compact_revision } => StoreError::Compacted {
+            requested: 0,
+            compacted: revision(compact_revision),
+        },
+        Error::FutureRevision { revision: asked } => StoreError::FutureRevision(revision(asked)),
+        Error::Fenced => StoreError::Fenced,
+        Error::RequestTooLarge => StoreError::TooLarge(0),
+        Error::NoSpace => StoreError::NoSpace,
+        Error::OutcomeUnknown(why) => StoreError::Unknown(why),
+        error @ (Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => {
+            StoreError::Unknown(error.to_string())
+        }
+        error @ (Error::NoLeader
+        | Error::LeaderChanged
+        | Error::NotLeader { .. }
+        | Error::Timeout
+        | Error::TimeoutApplied
+        | Error::MemberRemoved
+        | Error::TooManyRequests) => StoreError::Unavailable(error.to_string()),
+        Error::Stopped => StoreError::Closed,
+        error => StoreError::Internal(error.to_string()),
+    }
+}
+
+fn event(event: &store::Event) -> StoreEvent {
+    StoreEvent {
+        key: event.kv.key.clone(),
+        revision: revision(event.kv.mod_revision),
+        current: (event.kind == store::EventKind::Put).then(|| entry(event.kv.clone())),
+        previous: event.prev_kv.clone().map(entry),
+    }
+}
+
+/// What the journal has added to a transaction. It does not count against the limit on an object's size.
+fn journal_bytes(txn: &Txn) -> usize {
+    /// More than the encoding of an operation adds.
+    const OVERHEAD: usize = 32;
+    let sizes = txn.then.iter().map(|op| match op {
+        Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => {
+            key.len() + value.len() + OVERHEAD
+        }
+        _ => 0,
+    });
+    sizes.sum()
+}
+
+async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
+    let member = member.with_extra_request_bytes(journal_bytes(&txn));
+    let request = store::TxnRequest {
+        compare: txn.compares.into_iter().map(compare).collect(),
+        success: txn.then.into_iter().map(operation).collect(),
+        failure: txn.otherwise.into_iter().map(operation).collect(),
+        fence: txn.fence.as_deref().map(parse_fence).transpose()?,
+    };
+    let reply = member.txn(request).await.map_err(error)?;
+    let gets = reply
+        .responses
+        .into_iter()
+        .filter_map(|response| match response {
+            store::ResponseOp::Range(found) => Some(found.kvs.into_iter().next().map(entry)),
+            _ => None,
+        });
+    Ok(TxnResult {
+        succeeded: reply.succeeded,
+        revision: revision(reply.revision),
+        gets: gets.collect(),
+    })
+}
+
+struct EmbeddedWatch(store::Watcher);
+
+#[async_trait]
+impl StoreWatch for EmbeddedWatch {
+    async fn next(&mut self) -> Result<WatchBatch, StoreError> {
+        match self.0.next().await {
+            Ok(batch) => Ok(WatchBatch {
+                events: batch.events.iter().map(|e| event(e)).collect(),
+                revision: revision(batch.revision),
+            }),
+            Err(store::WatchError::Compacted { compact_revision }) => Err(StoreError::Compacted {
+                requested: 0,
+                compacted: revision(compact_revision),
+            }),
+            Err(store::WatchError::Closed) => Err(StoreError::Closed),
+            Err(store::WatchError::Storage(why)) => Err(StoreError::Internal(why)),
+        }
+    }
+}
+
+#[async_trait]
+impl Store for EmbeddedStore {
+    async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
+        let range = store::KeyRange::single(Bytes::copy_from_slice(key));
+        let reply = self
+            .store
+            .range(store::RangeRequest {
+                range,
+                ..Default::default()
+            })
+            .await
+            .map_err(error)?;
+        Ok((
+            reply.kvs.into_iter().next().map(entry),
+            revision(reply.revision),
+        ))
+    }
+
+    async fn range(
+        &self,
+        keys: KeyRange,
+        limit: usize,
+        at: Revision,
+    ) -> Result<RangeResult, StoreError> {
+        let request = store::RangeRequest {
+            range: range(keys),
+            limit: i64::try_from(limit).unwrap_or(i64::MAX),
+            revision: to_signed(at),
+            serializable: self.has_applied(at),
+            ..Default::default()
+        };
+        let reply = self.store.range(request).await.map_err(error)?;
+        Ok(RangeResult {
+            entries: reply.kvs.into_iter().map(entry).collect(),
+            more: reply.more,
+            count: u64::try_from(reply.count).unwrap_or(0),
+            revision: revision(reply.revision),
+        })
+    }
+
+    async fn keys(&self, keys: KeyRange, at: Revision) -> Result<Vec<Bytes>, StoreError> {
+        let request = store::RangeRequest {
+            range: range(keys),
+            revision: to_signed(at),
+            serializable: self.has_applied(at),
+            keys_only: true,
+            ..Default::default()
+        };
+        let reply = self.store.range(request).await.map_err(error)?;
+        Ok(reply.kvs.into_iter().map(|kv| kv.key).collect())
+    }
+
+    async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError> {
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            if let Op::Put { key, .. } = op
+                && let Some(why) = self.versions.forbids(key)
+            {
+                return Err(StoreError::Unavailable(why));
+            }
+        }
+        if !self.store.is_out_of_space() {
+            return run(&self.store, txn).await;
+        }
+        if is_essential(&txn) {
+            match run(&self.store.with_reserve(), txn.clone()).await {
+                // An alarm refuses these too.
+                Err(StoreError::NoSpace) => {}
+                outcome => return outcome,
+            }
+        }
+        // A transaction whose conditions fail needs no space: "already exists" is how a start learns that its objects are there.
+        let conditions = Txn {
+            compares: txn.compares.clone(),
+            otherwise: txn.otherwise.clone(),
+            ..Txn::default()
+        };
+        match run(&self.store, conditions).await? {
+            failed if !failed.succeeded => Ok(failed),
+            _ => run(&self.store, txn).await,
+        }
+    }
+
+    async fn watch(
+        &self,
+        keys: KeyRange,
+        from: Revision,
+    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+        let request = store::WatchRequest {
+            range: range(keys),
+            start_revision: to_signed(from),
+            prev_kv: true,
+            progress: true,
+            ..Default::default()
+        };
+        Ok(Box::new(EmbeddedWatch(
+            self.store.watch(request).map_err(error)?,
+        )))
+    }
+
+    async fn read_index(&self) -> Result<Revision, StoreError> {
+        self.store.read_index().await.map(revision).map_err(error)
+    }
+
+    fn applied(&self) -> watch::Receiver<Revision> {
+        self.applied.clone()
+    }
+
+    async fn compact(&self, at: Revision) -> Result<(), StoreError> {
+        self.store
+            .compact(to_signed(at), false)
+            .await
+            .map(drop)
+            .map_err(error)
+    }
+
+    async fn keep_root_keys(&self) -> Result<(), StoreError> {
+        let kept = keep_bundle(&self.store, &self.server).await;
+        kept.map_err(|error| StoreError::Unavailable(format!("{error:#}")))
+    }
+
+    async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError> {
+        let request = store::LeaseGrantRequest {
+            id: 0,
+            ttl: ttl_seconds,
+        };
+        self.store
+            .lease_grant(request)
+            .await
+            .map(|lease| lease.id)
+            .map_err(error)
+    }
+}

@@ -1,0 +1,98 @@
+//! Which writes of the API go on while the store's disks are low: those that free space, keep nodes and controllers working, or
+//! belong to a master's start. Pure.
+
+use api_server::{Compare, Op, Txn};
+
+use crate::disk::is_terminating;
+
+/// Keys that may be created and updated.
+const WRITABLE: [&str; 10] = [
+    "/registry/leases/",
+    "/registry/minions/",
+    // What a start brings up to date.
+    "/registry/clusterroles/",
+    "/registry/clusterrolebindings/",
+    "/registry/roles/kube-",
+    "/registry/rolebindings/kube-",
+    "/registry/configmaps/kube-system/xebec-config",
+    "/registry/configmaps/kube-system/extension-apiserver-authentication",
+    "/registry/configmaps/kube-public/cluster-info",
+    "/xebec/",
+];
+
+/// Keys that may be updated: pods, what scales them down, and what follows or guards their deletion.
+const UPDATABLE: [&str; 15] = [
+    "/registry/pods/",
+    "/registry/deployments/",
+    "/registry/replicasets/",
+    "/registry/statefulsets/",
+    "/registry/daemonsets/",
+    "/registry/controllers/",
+    "/registry/jobs/",
+    "/registry/cronjobs/",
+    "/registry/poddisruptionbudgets/",
+    "/registry/resourcequotas/",
+    "/registry/persistentvolumeclaims/",
+    "/registry/persistentvolumes/",
+    "/registry/volumeattachments/",
+    "/registry/services/endpoints/",
+    "/registry/endpointslices/",
+];
+
+/// The first operation decides: the others keep allocations and quotas in step with it.
+pub fn is_essential(txn: &Txn) -> bool {
+    let Some(Op::Put { key, value, .. }) = txn.then.first() else {
+        return true;
+    };
+    let among = |prefixes: &[&str]| prefixes.iter().any(|p| key.starts_with(p.as_bytes()));
+    let is_update = txn.compares.iter().any(|compare| {
+        matches!(compare, Compare::ModRevision { key: compared, revision: 1.. } if compared == key)
+    });
+    among(&WRITABLE) || is_update && (among(&UPDATABLE) || is_terminating(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_frees_space_goes_on_and_nothing_new_is_stored() {
+        let (create, update) = (0, 7);
+        let terminating = r#"{"metadata":{"deletionTimestamp":"2030-01-01T00:00:00Z"}}"#;
+        for (key, revision, value, essential) in [
+            ("pods/a/b", update, "{}", true),
+            ("pods/a/b", create, "{}", false),
+            ("deployments/a/b", update, "{}", true),
+            ("leases/kube-node-lease/n", create, "{}", true),
+            ("minions/n", update, "{}", true),
+            ("configmaps/a/b", update, "{}", false),
+            ("events/a/b", update, "{}", false),
+            ("example.com/widgets/a/b", update, "{}", false),
+            ("example.com/widgets/a/b", update, terminating, true),
+            ("namespaces/a", update, terminating, true),
+            ("configmaps/a/b", create, terminating, false),
+        ] {
+            let key = bytes::Bytes::from(format!("/registry/{key}"));
+            let put = Op::Put {
+                key: key.clone(),
+                value: value.into(),
+                lease: 0,
+            };
+            let mut txn = Txn {
+                compares: vec![Compare::ModRevision {
+                    key: key.clone(),
+                    revision,
+                }],
+                then: vec![put],
+                ..Txn::default()
+            };
+            assert_eq!(
+                is_essential(&txn),
+                essential,
+                "{key:?} at {revision}: {value}"
+            );
+            txn.then.insert(0, Op::Delete { key });
+            assert!(is_essential(&txn), "a deletion with what goes along");
+        }
+    }
+}

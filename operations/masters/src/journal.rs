@@ -1,0 +1,85 @@
+//! Tells the journal of changes when to pause, by the space of this master's store and the versions of the other masters.
+
+use history::{Master, Pause, Space};
+use raft_store::Store;
+use raft_store::limits::DISK_RESERVE_BYTES;
+
+use crate::Versions;
+use crate::version::Version;
+
+/// Older masters record none of their writes, and do not re-encrypt the journal's Secrets.
+const SINCE: Version = Version::new(0, 4, 0);
+/// What the concurrent deletions of a collection may add after the journal has paused.
+const IN_FLIGHT_BYTES: u64 = 48 << 20;
+
+/// This master, as the journal sees it.
+pub struct JournalHost {
+    pub store: Store,
+    pub versions: Versions,
+    /// 0 is none.
+    pub quota: u64,
+}
+
+impl Master for JournalHost {
+    fn pause(&self) -> Option<Pause> {
+        if self.store.is_out_of_space() {
+            Some(Pause::LowSpace)
+        } else {
+            self.versions
+                .require(&SINCE, "history and undo")
+                .map(Pause::OlderMaster)
+        }
+    }
+
+    fn space(&self) -> Space {
+        if self.store.is_out_of_space() {
+            return Space::Critical;
+        }
+        space(
+            self.store.status().db_size_in_use,
+            self.quota,
+            self.store.disk_status().free_bytes,
+        )
+    }
+
+    fn is_leader(&self) -> bool {
+        self.store.leader().is_leader
+    }
+}
+
+/// Rates the bytes that the store uses against its quota, where 0 is none, and the free bytes of its disk.
+fn space(used: u64, quota: u64, free: u64) -> Space {
+    let percent = |bytes: u64| (bytes * 100).checked_div(quota).unwrap_or(0);
+    let margin = IN_FLIGHT_BYTES.clamp(quota / 10, quota / 3);
+    if percent(used) >= 90 || free < DISK_RESERVE_BYTES * 3 / 2 {
+        Space::Critical
+    } else if percent(used + margin) >= 90 || free < DISK_RESERVE_BYTES * 2 {
+        Space::Scarce
+    } else {
+        Space::Enough
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_journal_stops_growing_before_it_must_shrink() {
+        // All in MiB. The reserve on the disk is 64.
+        for (used, quota, free, expected) in [
+            (790, 1000, 5000, Space::Enough),
+            (800, 1000, 5000, Space::Scarce),
+            (900, 1000, 5000, Space::Critical),
+            // The margin of a small quota is a third of it.
+            (33, 60, 5000, Space::Enough),
+            (34, 60, 5000, Space::Scarce),
+            (9000, 0, 128, Space::Enough),
+            (1, 1000, 127, Space::Scarce),
+            (1, 1000, 95, Space::Critical),
+        ] {
+            let found = space(used << 20, quota << 20, free << 20);
+            assert_eq!(found, expected, "{used} of {quota}, {free} free");
+        }
+    }
+}
