@@ -41,10 +41,7 @@ impl Default for Backoff {
 
 impl Backoff {
     fn after(self, tries: u32) -> Duration {
-        let doubled = self
-            .first
-            .saturating_mul(1 << tries.saturating_sub(1).min(16));
-        doubled.min(self.longest)
+        health::Backoff::new(self.first, self.longest).after(tries)
     }
 }
 

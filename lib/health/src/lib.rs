@@ -5,12 +5,14 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/healthz`.
 
+mod backoff;
 mod check;
 mod clock;
 mod probe;
 mod supervise;
 mod wording;
 
+pub use backoff::Backoff;
 pub use check::{Check, Health, Problem};
 pub use clock::ClockSteps;
 pub use wording::{describe, without_debug_text};

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::Check;
+use crate::{Backoff, Check};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// Short, since a cause that has gone must not be felt for more than 10 s.
@@ -30,7 +30,7 @@ impl Check {
         F: Future<Output = Result<(), E>>,
         E: Display,
     {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF);
         loop {
             let began = Instant::now();
             let cause = self.run_once(start()).await;
@@ -39,13 +39,16 @@ impl Check {
             }
             self.fail(cause);
             if began.elapsed() >= RESET_AFTER {
-                backoff = FIRST_BACKOFF;
+                backoff.reset();
             }
-            if stop.run_until_cancelled(sleep(backoff)).await.is_none() {
+            if stop
+                .run_until_cancelled(sleep(backoff.next_delay()))
+                .await
+                .is_none()
+            {
                 return;
             }
             tracing::debug!(task = self.name, "restarting task");
-            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 

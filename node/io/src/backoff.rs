@@ -2,29 +2,42 @@
 
 use std::time::Duration;
 
-use kube::runtime::utils::Backoff;
+use health::Backoff;
+use tokio::time::Instant;
 
 const FIRST: Duration = Duration::from_millis(400);
 const LONGEST: Duration = Duration::from_secs(5);
 
 /// Doubles, with jitter, so that the nodes of a cluster do not all come back at once.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct WatchBackoff {
-    last: Option<(Duration, tokio::time::Instant)>,
+    backoff: Backoff,
+    last_failure: Instant,
+}
+
+impl Default for WatchBackoff {
+    fn default() -> Self {
+        Self {
+            backoff: Backoff::new(FIRST, LONGEST),
+            last_failure: Instant::now(),
+        }
+    }
 }
 
 impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let recent = self.last.filter(|(_, at)| at.elapsed() < 4 * LONGEST);
-        let wait = recent.map_or(FIRST, |(wait, _)| (wait * 2).min(LONGEST));
-        self.last = Some((wait, tokio::time::Instant::now()));
+        if self.last_failure.elapsed() >= 4 * LONGEST {
+            self.backoff.reset();
+        }
+        self.last_failure = Instant::now();
+        let wait = self.backoff.next_delay();
         Some(wait.mul_f64(rand::random_range(0.5..1.0)))
     }
 }
 
-impl Backoff for WatchBackoff {
+impl kube::runtime::utils::Backoff for WatchBackoff {
     /// Only time resets it: a watcher reports the start of each list as a success, also if the list then fails.
     fn reset(&mut self) {}
 }

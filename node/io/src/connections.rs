@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use health::Backoff;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
@@ -68,19 +69,18 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener, ListenError> {
 
 /// The same for a port without which the node still works: waits until it is free.
 pub async fn bind_with_retry(address: SocketAddr, what: &str) -> TcpListener {
-    let mut retry = FIRST_RETRY;
+    let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
     loop {
         match listen(address).await {
             Ok(listener) => return listener,
-            Err(error) if retry == FIRST_RETRY => {
+            Err(error) if backoff.is_reset() => {
                 tracing::warn!(%address, %error, "failed to listen for {what}; retrying");
             }
             Err(error) => {
                 tracing::debug!(%address, %error, "failed to listen for {what}; retrying")
             }
         }
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(LAST_RETRY);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

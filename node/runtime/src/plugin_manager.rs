@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use health::Backoff;
 use node_core::dir_watch::DirWatch;
 use rustix::fs::inotify::WatchFlags;
 use tokio::time::timeout;
@@ -134,7 +135,7 @@ impl PluginManager {
 
     /// Registers the plugin, and deregisters it when its socket is gone.
     async fn run_plugin(self, socket: PathBuf, gone: CancellationToken, stop: CancellationToken) {
-        let mut wait = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
         while !gone.is_cancelled() {
             // Not cancelled halfway: that could leave a plugin registered that nobody deregisters.
             match self.register(&socket).await {
@@ -148,8 +149,8 @@ impl PluginManager {
                     tracing::warn!(%error, socket = %socket.display(), "plugin registration failed");
                 }
             }
-            gone.run_until_cancelled(tokio::time::sleep(wait)).await;
-            wait = (wait * 2).min(LAST_RETRY);
+            gone.run_until_cancelled(tokio::time::sleep(backoff.next_delay()))
+                .await;
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use health::Backoff;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, StatusCode, Uri};
 use http_body_util::Empty;
@@ -95,7 +96,7 @@ async fn run_one(
     unlisted: CancellationToken,
     stop: CancellationToken,
 ) {
-    let mut wait = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     while !unlisted.is_cancelled() {
         let opened = timeout(OPEN_TIMEOUT, open(&deps.config, &url)).await;
         let pause = match opened.unwrap_or_else(|late| Err(OpenError::unreachable(late))) {
@@ -108,12 +109,10 @@ async fn run_one(
                     _ = carried => {}
                     () = sleep(RENEW_PERIOD) => {}
                 }
-                wait = if since.elapsed() > MAX_BACKOFF {
-                    MIN_BACKOFF
-                } else {
-                    (wait * 2).min(MAX_BACKOFF)
-                };
-                wait
+                if since.elapsed() > MAX_BACKOFF {
+                    backoff.reset();
+                }
+                backoff.next_delay()
             }
             Err(OpenError::NotOffered(status)) => {
                 tracing::debug!(url, %status, "the master does not support tunnels");
@@ -121,8 +120,7 @@ async fn run_one(
             }
             Err(error) => {
                 tracing::debug!(url, %error, "failed to open a tunnel to the master");
-                wait = (wait * 2).min(MAX_BACKOFF);
-                wait
+                backoff.next_delay()
             }
         };
         // Nodes that lost their master together come back one after the other.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use component_metrics::Component::Kubelet;
 use component_metrics::CounterVec;
-use health::ClockSteps;
+use health::{Backoff, ClockSteps};
 use kube::Client;
 
 use super::files::Certificate;
@@ -50,13 +50,13 @@ impl Enrolled {
             Purpose::Client => CLIENT_ERRORS.with([]),
             Purpose::Serving => SERVING_ERRORS.with([]),
         };
-        let mut retry = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
         let mut has_renewed = false;
         loop {
             let due = self.due(purpose, SystemTime::now(), has_renewed);
             if !due.is_zero() {
                 check.pass();
-                retry = FIRST_RETRY;
+                backoff.reset();
                 if !self.sleep_undisturbed(due).await {
                     continue;
                 }
@@ -80,8 +80,8 @@ impl Enrolled {
                 }
             }
             // Also after a success: whoever signs may not have the new CA yet.
-            self.sleep_undisturbed(retry.min(longest)).await;
-            retry = (retry * 2).min(LAST_RETRY);
+            self.sleep_undisturbed(backoff.next_delay().min(longest))
+                .await;
         }
     }
 

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dialer::{Connector, Location, Trust, client_tls};
+use health::Backoff;
 use http::header::{ACCEPT, HeaderValue};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -146,7 +147,8 @@ impl Remote {
                 }
             }
             if attempt < RETRIES_LIMIT {
-                tokio::time::sleep(FIRST_WAIT * 2_u32.pow(attempt)).await;
+                let backoff = Backoff::new(FIRST_WAIT, Duration::MAX);
+                tokio::time::sleep(backoff.after(attempt + 1)).await;
             }
         }
     }

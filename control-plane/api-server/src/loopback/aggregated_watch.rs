@@ -10,6 +10,7 @@ use api_machinery::{ListResponse, ObjectExt, ObjectMutExt, Status, parse_respons
 use auth::UserInfo;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
+use health::Backoff;
 use http::{HeaderMap, Method};
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -96,7 +97,7 @@ struct Reflector {
 
 impl Reflector {
     async fn run(self) {
-        let mut wait = SHORTEST_WAIT;
+        let mut backoff = Backoff::new(SHORTEST_WAIT, LONGEST_WAIT);
         let mut is_first = true;
         loop {
             let path = self.path();
@@ -111,7 +112,7 @@ impl Reflector {
                     let heard = self.watch_changes(&path, list, is_first).await;
                     // A server whose watches end at once is not listed all the time.
                     if since.elapsed() >= LONGEST_WAIT {
-                        wait = SHORTEST_WAIT;
+                        backoff.reset();
                     }
                     heard
                 }
@@ -130,11 +131,10 @@ impl Reflector {
                 return;
             }
             tokio::select! {
-                () = tokio::time::sleep(wait) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
                 () = self.events.closed() => return,
                 () = self.core.stop.cancelled() => return,
             }
-            wait = (wait * 2).min(LONGEST_WAIT);
         }
     }
 

@@ -14,7 +14,7 @@ const KEYS_LIMIT: usize = 10_000;
 pub(crate) struct Backoff<K> {
     shortest: Duration,
     longest: Duration,
-    keys: Mutex<HashMap<K, (Duration, Instant)>>,
+    keys: Mutex<HashMap<K, (health::Backoff, Instant)>>,
 }
 
 impl<K: Eq + Hash> Backoff<K> {
@@ -34,23 +34,16 @@ impl<K: Eq + Hash> Backoff<K> {
             let forget_after = 2 * self.longest;
             keys.retain(|_, (_, until)| *until + forget_after > now);
         }
-        match keys.get_mut(&key) {
-            Some((_, until)) if *until > now => Some(*until - now),
-            // Quiet for long: it starts again.
-            Some((pause, until)) if now.duration_since(*until) > 2 * self.longest => {
-                (*pause, *until) = (self.shortest, now + self.shortest);
-                None
-            }
-            Some((pause, until)) => {
-                *pause = (*pause * 2).min(self.longest);
-                *until = now + *pause;
-                None
-            }
-            None => {
-                keys.insert(key, (self.shortest, now + self.shortest));
-                None
-            }
+        let new = (health::Backoff::new(self.shortest, self.longest), now);
+        let (backoff, until) = keys.entry(key).or_insert(new);
+        if *until > now {
+            return Some(*until - now);
         }
+        if now.duration_since(*until) > 2 * self.longest {
+            backoff.reset();
+        }
+        *until = now + backoff.next_delay();
+        None
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use health::Backoff;
 use tokio::time::{interval, sleep, sleep_until};
 
 use super::budget::{Budget, MAX_COST};
@@ -51,7 +52,8 @@ pub(crate) async fn run(
     };
     let mut address_timer = interval(POLL_PERIOD);
     let mut checks = HealthChecks::new(inputs.health.clone(), inputs.agent.clone());
-    let (mut retry, mut next_restore) = (FIRST_RETRY, tokio::time::Instant::now());
+    let mut backoff = Backoff::new(FIRST_RETRY, POLL_PERIOD);
+    let mut next_restore = tokio::time::Instant::now();
     loop {
         if watch.were_changed(&proxy.rules()).await {
             tracing::warn!("another program changed the service rules; restoring them");
@@ -79,10 +81,9 @@ pub(crate) async fn run(
             if report(&inputs.check, round).await {
                 inputs.health.changed();
                 metrics::synced(begun, triggers);
-                retry = FIRST_RETRY;
+                backoff.reset();
             } else {
-                wake = Some(retry);
-                retry = (retry * 2).min(POLL_PERIOD);
+                wake = Some(backoff.next_delay());
             }
             watch.applied(transactions);
             checks.sync(&proxy.health_checks()).await;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Backoff;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use node_core::{metrics, spec};
 use serde_json::{Map, Value, json};
@@ -113,7 +114,7 @@ struct Task {
 
 impl Task {
     async fn run(mut self, mut statuses: watch::Receiver<Option<Arc<PodStatus>>>) {
-        let mut retry = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, MAX_RETRY_DELAY);
         let mut closed = false;
         let mut accepted = None;
         loop {
@@ -135,13 +136,13 @@ impl Task {
                     }
                     tokio::select! {
                         biased;
-                        () = tokio::time::sleep(retry) => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         changed = statuses.changed(), if !closed => closed = changed.is_err(),
                     }
-                    retry = (retry * 2).min(MAX_RETRY_DELAY);
                     continue;
                 }
-                (retry, accepted) = (FIRST_RETRY, status);
+                backoff.reset();
+                accepted = status;
             }
             // An end without an unseen status means that the last one is written.
             if closed {

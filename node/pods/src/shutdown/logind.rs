@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::select;
+use health::Backoff;
 use node_core::shutdown::Shutdown;
 use tokio::time::sleep;
 use zbus::connection::Builder;
@@ -44,7 +45,7 @@ pub(super) async fn run(shutdown: Shutdown, delay: Duration) {
         delay,
         drop_in: Path::new(DROP_IN),
         lock: None,
-        retry: FIRST_RETRY,
+        backoff: Backoff::new(FIRST_RETRY, LAST_RETRY),
     };
     loop {
         let connection = Builder::system().method_timeout(CALL_TIMEOUT).build();
@@ -53,12 +54,11 @@ pub(super) async fn run(shutdown: Shutdown, delay: Duration) {
             Err(error) => Err(error),
         };
         if let Err(error) = ended
-            && inhibitor.retry == FIRST_RETRY
+            && inhibitor.backoff.is_reset()
         {
             tracing::info!(%error, "cannot reach logind; at a shutdown, pods stop when the service does");
         }
-        sleep(inhibitor.retry).await;
-        inhibitor.retry = (inhibitor.retry * 2).min(LAST_RETRY);
+        sleep(inhibitor.backoff.next_delay()).await;
     }
 }
 
@@ -68,7 +68,7 @@ struct Inhibitor<'a> {
     drop_in: &'a Path,
     /// logind keeps it through restarts, its own and those of D-Bus.
     lock: Option<OwnedFd>,
-    retry: Duration,
+    backoff: Backoff,
 }
 
 impl Inhibitor<'_> {
@@ -86,7 +86,7 @@ impl Inhibitor<'_> {
                     tracing::warn!(%error, "failed to raise logind's InhibitDelayMaxSec");
                 }
             }
-            self.retry = FIRST_RETRY;
+            self.backoff.reset();
             let (shutdown, lock) = (&self.shutdown, &mut self.lock);
             let release = async {
                 shutdown.becomes(true).await;

@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use health::Backoff;
 use node_io::Process;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -57,13 +58,13 @@ fn hang_timeout(has_responded: bool, is_stopped: bool) -> Duration {
 impl Containerd {
     /// Never returns. containerd keeps running when the future is dropped.
     pub async fn run(&self) {
-        let (mut delay, mut is_reload) = (FIRST_DELAY, false);
+        let (mut backoff, mut is_reload) = (Backoff::new(FIRST_DELAY, MAX_DELAY), false);
         loop {
             let began = Instant::now();
             let outcome = self.run_once(is_reload).await;
             is_reload = matches!(outcome, Ok(Restart::Reload));
             if began.elapsed() >= STABLE_AFTER {
-                delay = FIRST_DELAY;
+                backoff.reset();
             }
             if let Err(error) = outcome {
                 self.check.fail_with_fix(&error, error.fix(&self.paths.log));
@@ -73,8 +74,7 @@ impl Containerd {
                     tracing::warn!(%error, "failed to remove duplicate containers");
                 }
             }
-            sleep(delay).await;
-            delay = (delay * 2).min(MAX_DELAY);
+            sleep(backoff.next_delay()).await;
         }
     }
 

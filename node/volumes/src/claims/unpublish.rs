@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Backoff;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -75,12 +76,12 @@ impl Claims {
         }
         let claims = self.clone();
         tokio::spawn(async move {
-            let (mut wait, mut drivers) = (FIRST_RETRY, claims.drivers.watch());
+            let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
+            let mut drivers = claims.drivers.watch();
             while let Err(error) = claims.unstage(&unique_name).await {
                 tracing::warn!(%error, volume = unique_name, "failed to unstage volume");
                 // Another driver is a reason to try at once.
-                let _ = tokio::time::timeout(wait, drivers.changed()).await;
-                wait = (wait * 2).min(LAST_RETRY);
+                let _ = tokio::time::timeout(backoff.next_delay(), drivers.changed()).await;
             }
         });
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use health::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -77,11 +78,11 @@ impl CsiNode {
 
     /// Creates the CSINode, with the drivers inside the agent, which register with nobody.
     pub(crate) async fn begin(&self, drivers: &Drivers, stop: CancellationToken) {
-        let mut wait = FIRST_RETRY;
+        let mut backoff = Backoff::new(FIRST_RETRY, LAST_RETRY);
         while let Err(error) = self.initialize(drivers).await {
             tracing::info!(%error, "failed to initialize CSINode; retrying");
             tokio::select! {
-                () = tokio::time::sleep(wait) => wait = (wait * 2).min(LAST_RETRY),
+                () = tokio::time::sleep(backoff.next_delay()) => {}
                 () = stop.cancelled() => return,
             }
         }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures::future::try_join;
+use health::Backoff;
 use raft_store::{KeyRange, WatchRequest, Watcher};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -18,17 +19,16 @@ const KUBE_SYSTEM: Bytes = Bytes::from_static(b"/registry/namespaces/kube-system
 
 impl Backup {
     pub(super) async fn lead(&self) {
-        let mut backoff = INTERVAL;
+        let mut backoff = Backoff::new(INTERVAL, HOUSEKEEPING / 2);
         loop {
             self.progress.set_has_snapshot(false);
             let Err(error) = self.write_timeline().await;
             *self.end.lock() = None;
             if self.check.passes() {
-                backoff = INTERVAL;
+                backoff.reset();
             }
             self.check.fail(health::describe(&error));
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(HOUSEKEEPING / 2);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
