@@ -119,12 +119,6 @@ fn what_0_2_accepted_still_starts() {
 }
 
 #[test]
-fn every_setting_in_use_blocks_a_rollback_to_0_2() {
-    let settings = new("cluster-domain=a disable=coredns network-backend=auto").unwrap();
-    assert_eq!(joined(settings.unknown_to_0_2()), "disable");
-}
-
-#[test]
 fn the_time_zone_of_cron_jobs_stays_until_a_flag_changes_it() {
     assert_eq!(new("").unwrap().cron_time_zone, "UTC");
     let (tokyo, none) = (values("cronjob-time-zone=Asia/Tokyo"), Values::new());

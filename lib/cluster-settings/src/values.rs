@@ -148,15 +148,6 @@ impl TryFrom<Values> for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// The flags of the settings in use that version 0.2 ignores.
-    pub fn unknown_to_0_2(&self) -> impl Iterator<Item = &'static str> {
-        let stored = Values::from(self.clone());
-        DEFAULTS
-            .into_iter()
-            .map(|(flag, _)| flag)
-            .filter(move |flag| stored.contains_key(*flag))
-    }
-
     /// Every setting as text, including those that have their default.
     pub fn all_values(&self) -> Values {
         let mut all = Values::from(DEFAULTS.map(|(flag, value)| (flag.into(), value.into())));
