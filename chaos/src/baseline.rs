@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use testbed::output;
 
 use crate::cluster::Cluster;
-use crate::command::run;
 
 /// The directory in [`HostProperty::folder`] that pods mount by `subPath`.
 pub const SUB_PATH: &str = "media";
@@ -39,9 +39,9 @@ fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> 
 fn pod_cgroups(folder: &Path, found: &mut BTreeSet<String>) {
     for (name, path) in entries(folder).filter(|(_, path)| path.is_dir() && !path.is_symlink()) {
         if name.starts_with("pod") {
-            drop(found.insert(format!("cgroup {name}")))
+            found.insert(format!("cgroup {name}"));
         } else {
-            pod_cgroups(&path, found)
+            pod_cgroups(&path, found);
         }
     }
 }
@@ -145,9 +145,11 @@ impl HostProperty {
             .folder
             .join(format!("{SUB_PATH}/disk-{}", self.disks.len()));
         fs::create_dir(&disk)?;
-        run(Command::new("mount")
-            .args(["-t", "tmpfs", "tmpfs"])
-            .arg(&disk))?;
+        output(
+            Command::new("mount")
+                .args(["-t", "tmpfs", "tmpfs"])
+                .arg(&disk),
+        )?;
         self.disks.push(disk.clone());
         Ok(fs::write(disk.join("file"), "")?)
     }
@@ -170,6 +172,6 @@ impl HostProperty {
 
 impl Drop for HostProperty {
     fn drop(&mut self) {
-        let _ = run(Command::new("umount").args(&self.disks));
+        let _ = output(Command::new("umount").args(&self.disks));
     }
 }

@@ -1,12 +1,10 @@
 //! The cluster under test: members of the store as real processes, and what can be asked of them.
 //!
-//! Knows flags, addresses and etcd's API; must not know what is tested with it.
+//! Its hosts, processes and faults are the testbed's. Knows flags, addresses and etcd's API; must not know what is tested with it.
 
 mod agents;
 mod api;
 mod capped;
-mod delay;
-pub mod disk;
 mod masters;
 mod member;
 mod network;
@@ -14,24 +12,22 @@ mod restore;
 mod stores;
 mod witness;
 
-pub use agents::{is_ready, script};
+pub use agents::is_ready;
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use bench::{Client, Kubeconfig};
 use clap::ValueEnum;
+use testbed::Delays;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::bench::Kubeconfig;
-use crate::bench::store::Client;
 pub use api::Api;
-pub use delay::can_delay;
 pub use masters::{API_PORT, leader};
 pub use member::Member;
-pub use network::{Drop, Network};
+pub use network::Network;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// How long one question to one member may take.
@@ -41,6 +37,8 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// What a distant member gets on top of a limit, to join, receive the log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// What the fault `delay` adds to the round trip.
+const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
 /// A member that ends by itself is started again after this.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
@@ -109,7 +107,7 @@ pub struct Cluster {
     /// They end before their network goes.
     pub members: Vec<Member>,
     pub agents: Vec<Member>,
-    delayed_links: BTreeMap<[usize; 2], delay::DelayedLink>,
+    delays: Delays,
     pub network: Network,
     /// Whether the masters have a virtual IP address and a pool for load balancers.
     pub announces: bool,
@@ -142,16 +140,21 @@ impl Cluster {
             std::fs::create_dir_all(folder.join("data"))?;
             let mut member = Member::new(format!("m{number}"), folder);
             if let Some(bytes) = setting.disk_bytes {
-                disk::mount_memory(&member, bytes)?;
+                member.disk().mount_memory(bytes)?;
             }
             member.environment = setting.environment.clone();
-            member.environment.extend(preloaded(setting, &member)?);
+            let (slow_fsync, clock) = (
+                setting.slow_fsync.as_deref(),
+                setting.clock_offset.as_deref(),
+            );
+            let preloaded = member.preload().environment(slow_fsync, clock)?;
+            member.environment.extend(preloaded);
             members.push(member);
         }
         let mut cluster = Self {
             members,
             agents: Vec::new(),
-            delayed_links: BTreeMap::new(),
+            delays: Delays::default(),
             network,
             announces: false,
             setting: setting.clone(),
@@ -176,7 +179,16 @@ impl Cluster {
     }
 
     pub fn address(&self, number: usize) -> Ipv4Addr {
-        self.network.address(number)
+        self.network.hosts[number].address
+    }
+
+    /// Gives all members the round trip of the setting, and the `delayed` ones a longer one. Clients and nodes stay close.
+    pub fn set_round_trips(&mut self, delayed: &[usize]) -> Result<()> {
+        let hosts: Vec<_> = self.network.hosts[..self.members.len()].iter().collect();
+        self.delays.set(&hosts, |a, b| {
+            let is_delayed = delayed.contains(&a) || delayed.contains(&b);
+            self.setting.round_trip + FAULT_ROUND_TRIP * is_delayed.into()
+        })
     }
 
     pub fn start_member(&mut self, number: usize) -> Result<()> {
@@ -189,7 +201,7 @@ impl Cluster {
             member.arguments.retain(|argument| *argument != flag);
             member.arguments.extend(is_newer.then_some(flag));
         }
-        self.members[number].start(command, &program)
+        self.members[number].start(command)
     }
 
     /// Starts every master and agent that does not run, as a service manager would.
@@ -220,7 +232,7 @@ impl Cluster {
         let name = member.name.clone();
         if let Some(agent) = host.checked_sub(self.members.len()) {
             let health = format!("/api/v1/nodes/{name}/proxy/healthz");
-            crate::wait::until(limit, async || {
+            testbed::until(limit, async || {
                 // Again, as a service manager would: the first release may end once while containerd starts.
                 if !self.agents[agent].runs()? {
                     self.start_agent(agent)?;
@@ -321,59 +333,18 @@ async fn stop_limit(program: &Path) -> Result<Duration> {
     })
 }
 
-impl std::ops::Drop for Cluster {
+impl Drop for Cluster {
     fn drop(&mut self) {
         self.remove_agents();
         let members = self.members.iter();
         let members = members.filter(|_| self.setting.disk_bytes.is_some());
         let agents = self.agents.iter().filter(|_| self.level() == Level::Nodes);
         for member in members.chain(agents) {
-            if let Err(error) = disk::unmount(member) {
+            if let Err(error) = member.disk().unmount() {
                 eprintln!("the disk of {} stays mounted: {error:#}", member.name);
             }
         }
     }
-}
-
-/// The environment that loads the libraries of faults, and the files that they look at.
-fn preloaded(setting: &Setting, member: &Member) -> Result<Vec<(String, String)>> {
-    let (mut libraries, mut environment) = (Vec::new(), Vec::new());
-    if let Some(library) = &setting.slow_fsync {
-        set_delay(member, 0)?;
-        libraries.push(library.display().to_string());
-        let file = member.delay_file().display().to_string();
-        environment.push(("SLOW_FSYNC_FILE".to_owned(), file));
-    }
-    if let Some(library) = &setting.clock_offset {
-        set_clock(member, 0)?;
-        libraries.push(library.display().to_string());
-        let file = member.clock_file().display().to_string();
-        environment.push(("CLOCK_OFFSET_FILE".to_owned(), file));
-    }
-    if !libraries.is_empty() {
-        environment.push(("LD_PRELOAD".to_owned(), libraries.join(":")));
-    }
-    Ok(environment)
-}
-
-/// In place, since the process has mapped it.
-pub fn set_clock(member: &Member, seconds: i64) -> Result<()> {
-    use std::os::unix::fs::FileExt;
-    let nanos = seconds * 1_000_000_000;
-    let file = std::fs::File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(member.clock_file())?;
-    Ok(file.write_all_at(&nanos.to_ne_bytes(), 0)?)
-}
-
-/// Written as a whole, so that the library never reads half a number.
-pub fn set_delay(member: &Member, millis: u64) -> Result<()> {
-    let file = member.delay_file();
-    let new = file.with_extension("new");
-    std::fs::write(&new, millis.to_string())?;
-    Ok(std::fs::rename(new, file)?)
 }
 
 /// One question over a connection of its own.
@@ -401,7 +372,5 @@ pub async fn connect(url: &str) -> Result<Client> {
 const SHOWN_LINES: usize = 20;
 
 pub fn tail(log: &Path) -> String {
-    let text = std::fs::read_to_string(log).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n")
+    testbed::tail(log, SHOWN_LINES)
 }

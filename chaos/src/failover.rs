@@ -12,11 +12,12 @@ use clap::{Args, ValueEnum};
 use hyper::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
+use testbed::{SLOW_FSYNC, beside};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Api, Cluster, Level, Setting, leader, set_delay};
-use crate::run::{beside, in_one_thread};
+use crate::cluster::{Api, Cluster, Level, Setting, leader};
+use crate::run::in_one_thread;
 
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -73,9 +74,8 @@ impl Fault {
         if self == Self::Vanish {
             // It is silent from this moment on, however long `ip` takes.
             cluster.members[member].signal(Signal::SIGSTOP)?;
-            cluster
-                .network
-                .ip(member, "link set eth0 down")
+            cluster.network.hosts[member]
+                .ip("link set eth0 down")
                 .context("--fault vanish needs root")?;
         }
         cluster.members[member].kill().await
@@ -83,7 +83,7 @@ impl Fault {
 
     async fn heal(self, cluster: &mut Cluster, member: usize) -> Result<()> {
         if self == Self::Vanish {
-            cluster.network.link_up(member)?;
+            cluster.network.hosts[member].link_up()?;
         }
         cluster.start_member(member)?;
         cluster.await_response(member, LIMIT).await
@@ -118,7 +118,7 @@ impl FailoverArgs {
             upgrade_to: None,
             slow_fsync: match self.fsync_delay {
                 0 => None,
-                _ => Some(beside("libslow_fsync.so")?),
+                _ => Some(beside(SLOW_FSYNC)?),
             },
             clock_offset: None,
             disk_bytes: None,
@@ -132,7 +132,9 @@ async fn cluster(args: &FailoverArgs) -> Result<Cluster> {
     let cluster = Cluster::start(&args.setting()?).await?;
     if args.fsync_delay > 0 {
         for member in &cluster.members {
-            set_delay(member, args.fsync_delay)?;
+            member
+                .preload()
+                .set_fsync_delay(Duration::from_millis(args.fsync_delay))?;
         }
     }
     Ok(cluster)

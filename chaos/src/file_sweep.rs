@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bench::Client;
 use bytes::Bytes;
 use clap::Args;
+use testbed::{Random, beside};
 use tokio::time::{Instant, sleep, timeout};
 use xebec_proto::etcdserverpb as pb;
 
-use crate::bench::store::Client;
 use crate::cluster::{Cluster, Member, Setting, tail};
-use crate::random::Random;
-use crate::run::{beside, in_one_thread};
+use crate::run::in_one_thread;
 use files::Fault;
 
 /// How long a start may take, with a repair.
@@ -120,7 +120,7 @@ impl Sweep {
         let first = self.acknowledged.len();
         let small = (first..first + SMALL_WRITES).map(|at| (format!("small/{at}"), 256));
         for (key, bytes) in large.chain(small) {
-            let words = (0..bytes / 8).flat_map(|_| self.random.next().to_le_bytes());
+            let words = (0..bytes / 8).flat_map(|_| self.random.next_u64().to_le_bytes());
             let put = pb::PutRequest {
                 key: key.into(),
                 value: words.collect(),

@@ -15,14 +15,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bench::Kubeconfig;
+use testbed::Random;
 use tokio::task::JoinSet;
 
-use crate::bench::Kubeconfig;
 use crate::cluster::{Api, Cluster};
 use crate::failover::node;
 use crate::history::Event;
 use crate::load::{Pace, Shared};
-use crate::random::Random;
 
 pub use end::collect;
 use masters::Masters;

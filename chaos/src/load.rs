@@ -13,11 +13,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use testbed::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{Gone, Nanos, Operation, Session, Value};
-use crate::random::Random;
 use caller::Caller;
 
 /// What all of a run share.

@@ -1,19 +1,17 @@
 //! The `chaos` command: benchmarks, faults and checkers against real processes through public APIs.
 //!
-//! `run` starts members as processes in network namespaces (`cluster`), lets clients work (`load` at etcd's API, `kube` at that of
+//! `run` starts members as processes on the testbed's hosts (`cluster`), lets clients work (`load` at etcd's API, `kube` at that of
 //! Kubernetes, `volumes` as databases on real nodes), injects faults by a seeded schedule (`faults`), and records every call and
 //! event (`history`). The checkers (`check`) are pure, and each has tests with histories that it must reject. `power_loss` records
 //! what a member asks of its disk, builds the disks that a power loss may leave by POSIX's rules, and starts a member on each.
 //! `file_sweep` removes, truncates, reverts and damages each file of a data directory in turn.
 //! `failover` and `rollout` measure what a killed leader costs; `upgrade` upgrades and rolls back under load; `operations` follows
-//! the manual's procedures.
+//! the manual's procedures. The benchmarks are the crate `bench`.
 
 mod addresses;
 mod baseline;
-mod bench;
 mod check;
 mod cluster;
-mod command;
 mod failover;
 mod faults;
 mod file_sweep;
@@ -24,20 +22,16 @@ mod observe;
 mod operations;
 mod planted;
 mod power_loss;
-mod processes;
-mod random;
 mod recovery;
 mod report;
 mod rollout;
 mod run;
-mod sandbox;
 mod slow_disk;
-mod stop;
 mod upgrade;
 mod volumes;
-mod wait;
 
 use clap::{Parser, Subcommand};
+use testbed::sandbox;
 
 /// Workloads, benchmarks and proofs for Xebec and whatever it is compared with.
 #[derive(Parser)]

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bench::{Client, says_it_leads};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::bench::store::{Client, says_it_leads};
 use crate::cluster::{Api, Cluster, Level, connect, leader};
 use crate::history::{Exhaustion, Recovery, Symptom};
 

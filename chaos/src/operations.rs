@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value as Json;
+use testbed::Random;
 use tokio::time::Instant;
 
 use crate::cluster::{Api, Cluster, Setting};
-use crate::random::Random;
 use inventory::Inventory;
 use ledger::Checkpoint;
 use plan::Plan;
@@ -57,7 +57,7 @@ pub async fn run(
 ) -> Result<()> {
     let cluster = Cluster::start(setting).await?;
     application::install(&cluster).await?;
-    let inventory = crate::wait::until(SETTLE_LIMIT, async || Inventory::read(&cluster, 0).await);
+    let inventory = testbed::until(SETTLE_LIMIT, async || Inventory::read(&cluster, 0).await);
     let mut operator = Operator {
         inventory: inventory.await?,
         writer: Writer::start(&cluster)?,

@@ -15,11 +15,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bench::Client;
 use clap::Args;
+use testbed::beside;
 
-use crate::bench::store::Client;
 use crate::cluster::{Cluster, Setting, tail};
-use crate::run::{beside, in_one_thread};
+use crate::run::in_one_thread;
 
 /// How long a store may take to start on what a loss of power has left.
 const START_LIMIT: Duration = Duration::from_secs(30);

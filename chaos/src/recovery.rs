@@ -8,16 +8,14 @@ use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use hyper::Method;
 use serde_json::{Value as Json, json};
+use testbed::{output_async, processes, until};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use crate::check::recovery::RECOVERY_LIMIT;
 use crate::cluster::{Api, Cluster};
-use crate::command::run_async;
 use crate::history::Recovery;
-use crate::processes;
 use crate::volumes::{IMAGE, asked, databases};
-use crate::wait::until;
 
 const NAMESPACE: &str = "recovery";
 pub const OBJECTS: &str = "/api/v1/namespaces/recovery";
@@ -121,7 +119,7 @@ async fn reaches(pod: &Json, targets: &[String], kubernetes: &str) -> Result<()>
         .env_clear()
         .env("PATH", "/usr/bin:/bin")
         .env("API", kubernetes);
-    let missed = run_async(&mut command).await?;
+    let missed = output_async(&mut command).await?;
     let missed: Vec<&str> = missed.lines().collect();
     ensure!(
         missed.is_empty(),

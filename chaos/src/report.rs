@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::history::{Nanos, Outcome};
 use crate::run::Run;
 
-pub use page::{escape, page};
+pub use page::page;
 
 pub struct Statistics {
     pub calls: usize,

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use testbed::beside;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Api, Cluster, Level, Setting};
 use crate::failover::{LIMIT, bound, leading, summary, written};
-use crate::run::{beside, in_one_thread};
+use crate::run::in_one_thread;
 use bindings::Bindings;
 use requests::{Clients, Tally};
 use workload::{await_done, await_gone, await_updated, change};
@@ -132,7 +133,7 @@ pub fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
     let ports = (0..agents).map(|number| (node(number), workload::NODE_PORT).into());
     let inside = SocketAddr::new(workload::CLUSTER_IP.parse()?, 80);
     let host = |number| {
-        let namespace = cluster.network.namespace(cluster.agent_host(number));
+        let namespace = cluster.network.hosts[cluster.agent_host(number)].namespace();
         namespace.context("hosts are namespaces")
     };
     Ok(vec![

@@ -10,17 +10,17 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use testbed::{CLOCK_OFFSET, Random, SLOW_FSYNC, beside, can_delay, sandbox};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::check::{self, Verdict};
-use crate::cluster::{Cluster, Level, Setting, can_delay};
+use crate::cluster::{Cluster, Level, Setting};
 use crate::faults::{Kind, Needs, Nemesis, heal, schedule};
 use crate::history::History;
 use crate::kube;
 use crate::load::{self, Pace, Shared};
 use crate::observe::{Observed, watch_leader};
-use crate::random::Random;
 use crate::report;
 use crate::{addresses, operations, upgrade, volumes};
 
@@ -272,12 +272,6 @@ impl RunArgs {
     }
 }
 
-/// A file that was built beside this program.
-pub fn beside(name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    Ok(own.parent().context("a program is in a folder")?.join(name))
-}
-
 /// The workload of a level.
 enum Load {
     Store(JoinSet<()>, JoinSet<()>),
@@ -327,9 +321,9 @@ const MASTER_DISK_BYTES: u64 = 1 << 30;
 
 /// The cluster that the run needs, its faults, and why others are left out.
 fn prepare(args: &RunArgs) -> Result<(Setting, Vec<Kind>, Vec<String>)> {
-    let root = nix::unistd::geteuid().is_root();
-    let slow_fsync = beside("libslow_fsync.so")?;
-    let clock_offset = beside("libclock_offset.so")?;
+    let root = sandbox::is_root();
+    let slow_fsync = beside(SLOW_FSYNC)?;
+    let clock_offset = beside(CLOCK_OFFSET)?;
     let has = Needs {
         links: root && !args.loopback,
         slow_fsync: slow_fsync.is_file(),

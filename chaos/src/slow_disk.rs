@@ -5,17 +5,17 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bench::{Client, Server, Start};
 use clap::Args;
+use testbed::Preload;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use xebec_proto::etcdserverpb as pb;
-
-use crate::bench::store::{Client, Server, Start};
 
 /// The disk's delay, and whether the store must go on as if nothing were.
 const STEPS: &[(u64, bool)] = &[(0, true), (50, true), (200, true), (1000, false)];
@@ -70,12 +70,11 @@ pub fn run(args: SlowDiskArgs) -> Result<()> {
 
 async fn prove(args: &SlowDiskArgs) -> Result<()> {
     std::fs::create_dir_all(&args.data_dir)?;
-    let delay = std::path::absolute(args.data_dir.join("delay"))?;
-    set(&delay, 0)?;
+    let disks = Preload::of(&std::path::absolute(&args.data_dir)?);
     let shim = args.shim.canonicalize();
     let shim =
         shim.with_context(|| format!("{}: build the package slow-fsync", args.shim.display()))?;
-    let environment = [("LD_PRELOAD", shim), ("SLOW_FSYNC_FILE", delay.clone())];
+    let environment = disks.environment(Some(&shim), None)?;
     let server = args
         .start
         .start(&args.data_dir, args.members, &[], &environment)
@@ -92,7 +91,7 @@ async fn prove(args: &SlowDiskArgs) -> Result<()> {
     }
     let mut failures = Vec::new();
     for &(millis, calm) in STEPS {
-        set(&delay, millis)?;
+        disks.set_fsync_delay(Duration::from_millis(millis))?;
         let step = step(&server, &seen, args.seconds).await?;
         println!("fsync + {millis} ms: {step}");
         if calm && (step.refused > 0 || step.elections != 0) {
@@ -102,7 +101,7 @@ async fn prove(args: &SlowDiskArgs) -> Result<()> {
             failures.push(format!("{millis} ms: reads stopped: {step}"));
         }
     }
-    set(&delay, 0)?;
+    disks.reset()?;
     let back = back(&server).await?;
     println!("a put is answered {back:?} after the disk has recovered");
     if back > RETURN_TIMEOUT {
@@ -118,13 +117,6 @@ async fn prove(args: &SlowDiskArgs) -> Result<()> {
     check_all(&server, &seen).await?;
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
-}
-
-/// Written as a whole, so that the library never reads half a number.
-fn set(file: &Path, millis: u64) -> Result<()> {
-    let new = file.with_extension("new");
-    std::fs::write(&new, millis.to_string())?;
-    Ok(std::fs::rename(new, file)?)
 }
 
 struct Step {

@@ -5,16 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
+use testbed::{Random, until};
 use tokio::time::sleep;
 
 use crate::check::{Findings, Verdict};
 use crate::cluster::Cluster;
 use crate::failover::leading;
 use crate::faults::Nemesis;
-use crate::random::Random;
 use crate::rollout::{self, requests::Clients, workload};
 use crate::volumes::nothing_is_mounted;
-use crate::wait::until;
 
 const PODS: usize = 4;
 const LIMIT: Duration = Duration::from_secs(120);

@@ -14,21 +14,20 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bench::Kubeconfig;
 use hyper::Method;
 use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
+use testbed::{Random, processes, until};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::baseline::{self, HostProperty};
-use crate::bench::Kubeconfig;
 use crate::cluster::{Api, Cluster};
 use crate::failover::PODS;
 use crate::history::{Did, VolumeUse};
 use crate::load::pause;
-use crate::random::Random;
-use crate::wait::until;
-use crate::{processes, recovery};
+use crate::recovery;
 
 pub use end::{collect, nothing_is_mounted};
 pub use objects::{IMAGE, databases};

@@ -1,9 +1,8 @@
 //! The real ufw on a host, with a configuration of its own. Needs root.
 
 use anyhow::{Context, Result, ensure};
+use testbed::{Host, Network, cache, run};
 
-use crate::command::{cache, run};
-use crate::hosts::{Host, Network};
 use crate::pages::block;
 
 /// The machines of the manual's examples.

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-
-use crate::cluster::repository;
+use testbed::repository;
 
 /// Pages and headings whose commands need the installed service. `tests/install/procedures.rs` runs them.
 const PROCEDURES: [(&str, &str); 7] = [

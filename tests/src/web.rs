@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-
-use crate::command::contains;
-use crate::kubectl::Kubectl;
-use crate::wait::eventually;
+use testbed::{Kubectl, contains, eventually};
 
 /// What a busy machine may take for one step.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

@@ -71,6 +71,11 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
         &["api-machinery", "node-core"],
         "tests know no internals",
     ),
+    (
+        "tests/testbed/core",
+        &["testbed", "tokio", "kube"],
+        "the unit tests of every part wait for it",
+    ),
     ("chaos", STORE, "chaos knows no internals"),
     (
         "chaos",

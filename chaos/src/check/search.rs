@@ -4,8 +4,9 @@
 
 use std::collections::HashSet;
 
+use testbed::Random;
+
 use crate::history::Nanos;
-use crate::random::Random;
 
 pub type State = [u32; 2];
 
@@ -129,7 +130,7 @@ pub fn search(steps: &[Step], limit: usize) -> Linearizability {
     // A set of steps is known by the sum of its members' random numbers.
     let names: Vec<(u64, u64)> = steps
         .iter()
-        .map(|_| (random.next(), random.next()))
+        .map(|_| (random.next_u64(), random.next_u64()))
         .collect();
     let mut open = steps.iter().filter(|step| step.done.is_some()).count();
     let mut placed = (0u64, 0u64);

@@ -1,18 +1,15 @@
 //! Nodes that run real containers: agents beside the masters, each on a host of its own. Need root and containerd.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use testbed::{ProcessId, flags, output, output_async, processes, script, until};
 use tokio::time::{Instant, sleep};
 
-use super::masters::API_PORT;
-use super::{Cluster, Level, Member, POLL_INTERVAL, START_LIMIT, Setting, disk, preloaded, tail};
-use crate::command::{run, run_async};
-use crate::processes::{self, Process};
-use crate::wait::until;
+use super::{Cluster, Level, Member, POLL_INTERVAL, START_LIMIT, tail};
 
 const NODES: &str = "/api/v1/nodes";
 /// A node's disk holds the volumes of its databases, too.
@@ -34,7 +31,7 @@ impl Cluster {
             "nodes with containers need root and network namespaces"
         );
         let images = self.setting.folder.join("images.tar");
-        run(Command::new(script("build-example-image.sh")).arg(&images))?;
+        output(Command::new(script("build-example-image.sh")).arg(&images))?;
         let token = self.token(0, "agent").await?;
         for number in 0..self.setting.agents {
             let name = format!("a{number}");
@@ -47,16 +44,13 @@ impl Cluster {
             std::fs::create_dir_all(&imported)?;
             std::fs::copy(&images, imported.join("example.tar"))?;
             let (host, master) = (self.agent_host(number), self.address(0));
-            member.arguments = vec![
-                "agent".to_owned(),
-                format!("--data-dir={}", member.data().display()),
-                format!("--node-name={}", member.name),
-                format!("--node-ip={}", self.address(host)),
-                format!("--server=https://{master}:{API_PORT}"),
+            let address = self.address(host);
+            member.arguments = flags::agent(&member.name, &member.data(), address, master);
+            let further = [
                 format!("--token={token}"),
-                // What is checked is not how full the machine's disk is.
-                "--eviction-hard=memory.available<100Mi".to_owned(),
+                flags::NO_DISK_EVICTION.to_owned(),
             ];
+            member.arguments.extend(further);
             self.agents.push(member);
             self.start_agent(number)?;
         }
@@ -65,12 +59,9 @@ impl Cluster {
 
     /// A disk, a clock and a containerd binary of the node's own.
     fn equip_for_faults(&self, agent: &mut Member) -> Result<()> {
-        disk::mount_ext4(agent, DISK_BYTES)?;
-        let clock_alone = Setting {
-            slow_fsync: None,
-            ..self.setting.clone()
-        };
-        agent.environment = preloaded(&clock_alone, agent)?;
+        agent.disk().mount_ext4(DISK_BYTES)?;
+        let clock = self.setting.clock_offset.as_deref();
+        agent.environment = agent.preload().environment(None, clock)?;
         let programs = install_containerd(agent)?;
         let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
         agent.environment.push(("PATH".to_owned(), path));
@@ -83,8 +74,8 @@ impl Cluster {
     }
 
     /// The node's processes outside of containers.
-    pub fn node_processes(&self, number: usize) -> Vec<Process> {
-        let namespace = self.network.namespace(self.agent_host(number));
+    pub fn node_processes(&self, number: usize) -> Vec<ProcessId> {
+        let namespace = self.network.hosts[self.agent_host(number)].namespace();
         namespace.map_or_else(Vec::new, |path| processes::in_namespace(&path))
     }
 
@@ -92,7 +83,7 @@ impl Cluster {
     pub async fn cut_power(&mut self, number: usize) -> Result<()> {
         // First, so that it cannot tell the masters of a disk that fails.
         self.agents[number].kill().await?;
-        disk::cut_power(&self.agents[number])?;
+        self.agents[number].disk().cut_power()?;
         until(REQUEST_TIMEOUT, async || {
             let mut all = self.node_processes(number);
             all.extend(processes::children(&all));
@@ -102,7 +93,7 @@ impl Cluster {
             Ok(())
         })
         .await?;
-        disk::restore_power(&self.agents[number])?;
+        self.agents[number].disk().restore_power()?;
         // The kernel forgets, too: devices, rules and mounts.
         self.halt_node(number).await?;
         crate::baseline::record(self)
@@ -112,14 +103,14 @@ impl Cluster {
         let host = self.agent_host(number);
         let program = self.program(&self.agents[number]).to_owned();
         let command = self.network.command(host, &program);
-        self.agents[number].start(command, &program)
+        self.agents[number].start(command)
     }
 
     /// The whole node ends as if it had lost power, except for what it has not written to its disk yet.
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
-        let command = self.halt_command(self.agent_host(number), &self.agents[number])?;
-        run_async(&mut command.into()).await.map(drop)
+        let command = self.halt_command(self.agent_host(number), &self.agents[number]);
+        output_async(&mut command.into()).await.map(drop)
     }
 
     /// Waits until every agent's Node is Ready.
@@ -145,9 +136,10 @@ impl Cluster {
     pub(super) fn remove_agents(&mut self) {
         for (number, agent) in self.agents.iter().enumerate() {
             let removed = agent.signal(Signal::SIGKILL).and_then(|()| {
-                run(self
-                    .halt_command(self.agent_host(number), agent)?
-                    .arg("--purge"))
+                output(
+                    self.halt_command(self.agent_host(number), agent)
+                        .arg("--purge"),
+                )
             });
             if let Err(error) = removed {
                 eprintln!("clearing away {}: {error:#}", agent.name);
@@ -156,20 +148,12 @@ impl Cluster {
     }
 
     /// `xebec halt` for this node's data, in its namespace, so that the machine's own rules stay.
-    pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Result<Command> {
-        let namespace = self.network.namespace(host);
-        let namespace = namespace.context("a namespace")?;
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", namespace.display()));
+    pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Command {
         // The first release has no such command.
-        command.arg("--").arg(
-            self.setting
-                .upgrade_to
-                .as_ref()
-                .unwrap_or(&self.setting.program),
-        );
+        let newer = self.setting.upgrade_to.as_ref();
+        let mut command = self.network.hosts[host].command(newer.unwrap_or(&self.setting.program));
         command.args(["halt", "--data-dir"]).arg(agent.data());
-        Ok(command)
+        command
     }
 }
 
@@ -191,11 +175,4 @@ pub fn is_ready(node: &serde_json::Value) -> bool {
         .into_iter()
         .flatten()
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-}
-
-/// One of the scripts of this clone.
-pub fn script(name: &str) -> PathBuf {
-    let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
-    let manifest = manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    Path::new(&manifest).join("../scripts").join(name)
 }

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use bench::{Connection, Kubeconfig, WatchEvents};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use tokio::time::timeout;
-
-use crate::bench::{Connection, Kubeconfig, WatchEvents};
 
 pub struct Api {
     config: Kubeconfig,

@@ -5,10 +5,9 @@
 use std::process::Command;
 
 use anyhow::Result;
+use testbed::{flags, output, script};
 
-use super::masters::API_PORT;
-use super::{Cluster, Member, disk, script};
-use crate::command::run;
+use super::{Cluster, Member};
 
 const DISK_BYTES: u64 = 512 << 20;
 const MEMORY_BYTES: u64 = 1 << 30;
@@ -38,7 +37,7 @@ impl Cluster {
     /// A node that has not started yet.
     pub fn capped_node(&self, name: &str) -> Result<Member> {
         let node = Member::new(name.into(), std::path::absolute(self.folder().join(name))?);
-        disk::mount_ext4(&node, DISK_BYTES)?;
+        node.disk().mount_ext4(DISK_BYTES)?;
         Ok(node)
     }
 
@@ -50,21 +49,17 @@ impl Cluster {
             imported.join("example.tar"),
         )?;
         let (host, program) = (self.capped_host(), &self.setting.program);
-        node.arguments = vec![
-            "agent".to_owned(),
-            format!("--data-dir={}", node.data().display()),
-            format!("--node-name={}", node.name),
-            format!("--node-ip={}", self.address(host)),
-            format!("--server=https://{}:{API_PORT}", self.address(0)),
-            format!("--token={}", self.token(0, "agent").await?),
-        ];
+        let (address, master) = (self.address(host), self.address(0));
+        node.arguments = flags::agent(&node.name, &node.data(), address, master);
+        let token = self.token(0, "agent").await?;
+        node.arguments.push(format!("--token={token}"));
         node.arguments.extend(FLAGS.map(str::to_owned));
         let mut command = self.network.command(host, &script("capped.sh"));
         command.arg(&node.name);
         command.args([MEMORY_BYTES, PROCESSES].map(|limit| limit.to_string()));
         command.args(["sh", "-c", WITH_LOGS]);
         command.arg(node.data().with_file_name("logs")).arg(program);
-        node.start(command, program)
+        node.start(command)
     }
 
     /// `xebec ctr`, for the node's containerd.
@@ -77,9 +72,9 @@ impl Cluster {
     /// Ends its processes, and removes all of it but its log.
     pub async fn remove_capped_node(&self, mut node: Member) -> Result<()> {
         node.kill().await?;
-        run(Command::new(script("capped.sh")).args(["--remove", &node.name]))?;
-        run(self.halt_command(self.capped_host(), &node)?.arg("--purge"))?;
-        disk::unmount(&node)?;
+        output(Command::new(script("capped.sh")).args(["--remove", &node.name]))?;
+        output(self.halt_command(self.capped_host(), &node).arg("--purge"))?;
+        node.disk().unmount()?;
         Ok(std::fs::remove_file(node.folder.join("disk"))?)
     }
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bench::Kubeconfig;
+use testbed::{flags, output_async};
 
 use super::{Api, Cluster, Level, Member, START_LIMIT};
-use crate::bench::Kubeconfig;
-use crate::command::run_async;
 
 pub const API_PORT: u16 = 6443;
 /// What tells that a master serves, the store behind it included.
@@ -19,7 +19,7 @@ impl Cluster {
     pub(super) async fn found_masters(&mut self) -> Result<()> {
         // Older versions do not know these flags.
         let mut help = tokio::process::Command::new(&self.setting.program);
-        let help = run_async(help.args(["server", "--help"])).await?;
+        let help = output_async(help.args(["server", "--help"])).await?;
         self.announces = self.network.has_links() && help.contains("--api-vip");
         self.set_master_arguments(0, None);
         self.start_member(0)?;
@@ -32,14 +32,9 @@ impl Cluster {
     }
 
     pub(super) fn server_arguments(&self, member: &Member, host: usize) -> Vec<String> {
-        let address = self.address(host);
-        vec![
-            "server".to_owned(),
-            format!("--data-dir={}", member.data().display()),
-            format!("--node-name={}", member.name),
-            format!("--advertise-address={address}"),
-            "--disable-agent".to_owned(),
-        ]
+        let mut arguments = flags::master(&member.name, &member.data(), self.address(host));
+        arguments.push("--disable-agent".to_owned());
+        arguments
     }
 
     /// `join`: whom it joins, and the token.
@@ -67,7 +62,7 @@ impl Cluster {
             .network
             .command(number, self.program(&self.members[number]));
         let data = self.members[number].data();
-        let printed = run_async(command.args(arguments).arg("--data-dir").arg(data)).await?;
+        let printed = output_async(command.args(arguments).arg("--data-dir").arg(data)).await?;
         Ok(printed.trim().to_owned())
     }
 
@@ -101,7 +96,7 @@ impl Cluster {
         for number in 0..self.members.len() {
             self.await_response(number, START_LIMIT).await?;
         }
-        crate::wait::until(START_LIMIT, async || {
+        testbed::until(START_LIMIT, async || {
             let listed = self.api(0)?.get(MASTERS, READY_LIMIT).await?;
             let listed: serde_json::Value = serde_json::from_slice(&listed)?;
             let members = listed["members"].as_array().context("members")?;

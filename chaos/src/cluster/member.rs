@@ -1,16 +1,12 @@
 //! One member of the store as a process: started, stopped by signal, started again, wiped.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use tokio::process::{Child, Command};
-
-use crate::stop::stop;
+use anyhow::Result;
+use nix::sys::signal::Signal;
+use testbed::{Disk, Preload, Process};
+use tokio::process::Command;
 
 /// What a member is started with.
 pub struct Member {
@@ -24,7 +20,7 @@ pub struct Member {
     pub environment: Vec<(String, String)>,
     /// It runs the newer program, if there is one.
     pub upgraded: bool,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Member {
@@ -43,14 +39,14 @@ impl Member {
         self.folder.join("data").join(&self.name)
     }
 
-    /// Milliseconds that its fsync is delayed by, as the shim reads them.
-    pub fn delay_file(&self) -> PathBuf {
-        self.folder.join("fsync-delay")
+    /// The disk of its data, which is mounted only where a fault needs it.
+    pub fn disk(&self) -> Disk {
+        Disk::of(&self.folder)
     }
 
-    /// How wrong its clock is, as the shim reads it.
-    pub fn clock_file(&self) -> PathBuf {
-        self.folder.join("clock-offset")
+    /// The controls of its fsync and its clock.
+    pub fn preload(&self) -> Preload {
+        Preload::of(&self.folder)
     }
 
     pub fn log(&self) -> PathBuf {
@@ -58,57 +54,47 @@ impl Member {
     }
 
     /// `command` runs the program where the member belongs.
-    pub fn start(&mut self, mut command: Command, program: &Path) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.log())?;
-        let child = command
-            .args(&self.arguments)
-            .envs(self.environment.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn();
-        self.process = Some(child.with_context(|| format!("cannot start {}", program.display()))?);
+    pub fn start(&mut self, mut command: Command) -> Result<()> {
+        command.args(&self.arguments);
+        command.envs(self.environment.iter().cloned());
+        self.process = Some(Process::start_quietly(command.as_std_mut(), &self.log())?);
         Ok(())
     }
 
+    /// Does nothing if it has ended, or was killed by another fault.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let Some(id) = self.process.as_ref().and_then(Child::id) else {
-            // It has ended, or was killed by another fault.
-            return Ok(());
-        };
-        kill(Pid::from_raw(i32::try_from(id)?), signal).context("signal")
+        self.process.iter().try_for_each(|one| one.send(signal))
     }
 
     /// Whether it was started and has not ended since.
     pub fn runs(&mut self) -> Result<bool> {
         match &mut self.process {
-            Some(process) => Ok(process.try_wait()?.is_none()),
+            Some(process) => Ok(process.ended()?.is_none()),
             None => Ok(false),
         }
     }
 
     /// kill -9.
     pub async fn kill(&mut self) -> Result<()> {
-        if let Some(mut process) = self.process.take() {
-            process.kill().await?;
+        match self.process.take() {
+            Some(process) => process.kill_async().await,
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// As a service manager stops it: SIGTERM, and SIGKILL after `limit`.
     pub async fn stop(&mut self, limit: Duration) -> Result<()> {
         match self.process.take() {
-            Some(process) => stop(process, limit).await,
+            Some(process) => process.stop_async(limit).await,
             None => Ok(()),
         }
     }
 
     /// Waits until it ends by itself.
     pub async fn ended(&mut self) -> Result<()> {
-        if let Some(mut process) = self.process.take() {
-            process.wait().await?;
+        match self.process.take() {
+            Some(mut process) => process.wait_async().await,
+            None => Ok(()),
         }
-        Ok(())
     }
 }

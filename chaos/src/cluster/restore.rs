@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use testbed::output_async;
 
 use super::{API_PORT, Cluster, Member, START_LIMIT};
-use crate::command::run_async;
 
 impl Cluster {
     /// Returns the file.
@@ -79,10 +79,10 @@ impl Cluster {
         std::fs::create_dir_all(&copy.folder)?;
         let mut restore = self.network.command(host, program);
         restore.args(["cluster", "restore", &self.server_token_flag()?]);
-        run_async(restore.arg(snapshot).arg("--data-dir").arg(copy.data())).await?;
+        output_async(restore.arg(snapshot).arg("--data-dir").arg(copy.data())).await?;
         copy.arguments = self.server_arguments(&copy, host);
         copy.arguments.push(self.backup_flag()?);
-        copy.start(self.network.command(host, program), program)?;
+        copy.start(self.network.command(host, program))?;
         Ok((host, copy))
     }
 }

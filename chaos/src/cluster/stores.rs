@@ -1,6 +1,7 @@
 //! Members that are stores alone: etcd's flags, etcd's calls for changes of members.
 
 use anyhow::Result;
+use testbed::flags;
 use xebec_proto::etcdserverpb as pb;
 
 use super::{Cluster, START_LIMIT, ask};
@@ -39,20 +40,16 @@ impl Cluster {
         let (client, peer) = (self.url(number, CLIENT_PORT), self.url(number, PEER_PORT));
         let member = &mut self.members[number];
         let mut arguments = Vec::new();
-        let file = self.setting.program.file_name().unwrap_or_default();
-        if file.to_string_lossy().starts_with("xebec") {
+        if flags::is_xebec(&self.setting.program) {
             arguments.extend(["store".to_owned(), "--log-level=warn".to_owned()]);
         }
         arguments.extend([
             format!("--name={}", member.name),
-            format!("--data-dir={}", member.data().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={initial}"),
             format!("--initial-cluster-state={state}"),
         ]);
+        arguments.extend(flags::store(&member.data(), &client));
+        arguments.extend(flags::store_peer(&peer));
         member.arguments = arguments;
     }
 

@@ -6,16 +6,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use bench::says_it_leads;
+use testbed::Random;
 use tokio::time::{Instant, sleep};
 use xebec_proto::etcdserverpb as pb;
 
 use super::{FailoverArgs, LIMIT, RETRY, SETTLE, summary};
-use crate::bench::store::says_it_leads;
 use crate::check;
 use crate::cluster::{Cluster, Level, ask};
 use crate::history::{History, Nanos};
 use crate::load::{self, Pace, Shared};
-use crate::random::Random;
 use crate::run::end;
 
 /// Enough for a write to be under way at every moment, while the checkers can still search what was recorded.

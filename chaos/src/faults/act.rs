@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
+use testbed::{PacketLoss, Random, Resource};
 use tokio::time::{Instant, sleep, sleep_until};
 use xebec_proto::etcdserverpb as pb;
 
 use super::links::Links;
 use super::{Kind, Step, Strike, Target, hogs, on_node, partial, symptoms, witness};
-use crate::cluster::disk::{self, Resource};
-use crate::cluster::{Cluster, Drop, Level, ask, set_clock, set_delay};
+use crate::cluster::{Cluster, Level, ask};
 use crate::history::Exhaustion;
 use crate::observe::{FaultRecord, Observed};
-use crate::random::Random;
 use crate::{recovery, volumes};
 
 /// How long [`Kind::SlowFsync`] delays each, milliseconds.
@@ -207,7 +206,7 @@ impl Nemesis {
         strike: &Strike,
         targets: &[usize],
         until: Instant,
-        drops: &mut [Vec<Drop>],
+        drops: &mut [Vec<PacketLoss>],
     ) -> Result<()> {
         let random = Random::new(strike.random);
         match strike.kind {
@@ -217,10 +216,10 @@ impl Nemesis {
                 .iter()
                 .try_for_each(|target| cluster.members[*target].signal(Signal::SIGSTOP)),
             Kind::SlowFsync => {
-                let delay = *random.clone().pick(&DELAYS_MS);
-                targets
-                    .iter()
-                    .try_for_each(|target| set_delay(&cluster.members[*target], delay))
+                let delay = Duration::from_millis(*random.clone().pick(&DELAYS_MS));
+                targets.iter().try_for_each(|target| {
+                    cluster.members[*target].preload().set_fsync_delay(delay)
+                })
             }
             Kind::Clock => {
                 let offset = *random.clone().pick(match cluster.level() {
@@ -229,7 +228,7 @@ impl Nemesis {
                 });
                 targets
                     .iter()
-                    .try_for_each(|target| set_clock(&cluster.members[*target], offset))
+                    .try_for_each(|target| cluster.members[*target].preload().set_clock(offset))
             }
             Kind::FullDisk => fill(cluster, targets, Resource::Bytes),
             Kind::FullInodes => fill(cluster, targets, Resource::Inodes),
@@ -273,7 +272,12 @@ async fn kill(cluster: &mut Cluster, targets: &[usize]) -> Result<()> {
 }
 
 /// Adds to the drops that other faults of the same step have set.
-fn cut(cluster: &Cluster, kind: Kind, targets: &[usize], drops: &mut [Vec<Drop>]) -> Result<()> {
+fn cut(
+    cluster: &Cluster,
+    kind: Kind,
+    targets: &[usize],
+    drops: &mut [Vec<PacketLoss>],
+) -> Result<()> {
     let links = Links {
         hosts: (0..cluster.members.len())
             .map(|number| cluster.address(number))
@@ -282,7 +286,7 @@ fn cut(cluster: &Cluster, kind: Kind, targets: &[usize], drops: &mut [Vec<Drop>]
     };
     for (host, more) in links.drops(kind, targets).into_iter().enumerate() {
         drops[host].extend(more);
-        cluster.network.set_drops(host, &drops[host])?;
+        cluster.network.hosts[host].set_losses(&drops[host])?;
     }
     Ok(())
 }
@@ -291,15 +295,15 @@ async fn flap(
     cluster: &Cluster,
     targets: &[usize],
     until: Instant,
-    drops: &mut [Vec<Drop>],
+    drops: &mut [Vec<PacketLoss>],
 ) -> Result<()> {
-    let steady: Vec<Vec<Drop>> = drops.to_vec();
+    let steady: Vec<Vec<PacketLoss>> = drops.to_vec();
     while Instant::now() < until {
         cut(cluster, Kind::Flap, targets, drops)?;
         sleep(FLAP_EVERY).await;
         drops.clone_from_slice(&steady);
         for (host, drops) in steady.iter().enumerate() {
-            cluster.network.set_drops(host, drops)?;
+            cluster.network.hosts[host].set_losses(drops)?;
         }
         sleep(FLAP_EVERY).await;
     }
@@ -327,7 +331,7 @@ async fn rolling_restart(cluster: &mut Cluster) -> Result<()> {
 
 fn fill(cluster: &Cluster, targets: &[usize], resource: Resource) -> Result<()> {
     for target in targets {
-        disk::fill(&cluster.members[*target], resource);
+        cluster.members[*target].disk().fill(resource);
     }
     Ok(())
 }
@@ -346,16 +350,11 @@ pub async fn heal(cluster: &mut Cluster) -> Result<()> {
     let mut was_full = false;
     for number in 0..cluster.members.len() {
         if cluster.network.has_links() {
-            cluster.network.set_drops(number, &[])?;
+            cluster.network.hosts[number].set_losses(&[])?;
         }
         cluster.members[number].signal(Signal::SIGCONT)?;
-        if cluster.members[number].delay_file().exists() {
-            set_delay(&cluster.members[number], 0)?;
-        }
-        if cluster.members[number].clock_file().exists() {
-            set_clock(&cluster.members[number], 0)?;
-        }
-        was_full |= disk::empty(&cluster.members[number]);
+        cluster.members[number].preload().reset()?;
+        was_full |= cluster.members[number].disk().empty();
     }
     (0..cluster.agents.len()).try_for_each(|number| on_node::heal(cluster, number))?;
     cluster.start_all()?;

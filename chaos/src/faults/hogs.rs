@@ -5,16 +5,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::{Value as Json, json};
+use testbed::{Random, output_async, until};
 use tokio::process::Command;
 
 use super::Kind;
 use crate::cluster::{Api, Cluster, Member};
-use crate::command::run_async;
 use crate::history::Exhaustion;
-use crate::random::Random;
 use crate::recovery::{create, text};
 use crate::volumes::{IMAGE, asked};
-use crate::wait::until;
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const STEP_LIMIT: Duration = Duration::from_secs(90);
@@ -153,11 +151,11 @@ impl Scene<'_> {
         for number in 0..IMAGES {
             let name = format!("example.test/filler-{number}");
             let mut build = Command::new("sh");
-            run_async(build.args(["-c", BUILD_IMAGE]).arg(&archive).arg(&name)).await?;
+            output_async(build.args(["-c", BUILD_IMAGE]).arg(&archive).arg(&name)).await?;
             let mut import = self.cluster.ctr(node);
             import.args(["images", "import", "--digests", "--base-name", &name]);
             // The node may delete it before it is unpacked.
-            if let Err(error) = run_async(import.arg(&archive)).await {
+            if let Err(error) = output_async(import.arg(&archive)).await {
                 println!("        {name}: {error:#}");
             }
         }

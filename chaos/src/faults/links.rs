@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use testbed::PacketLoss;
+
 use super::Kind;
-use crate::cluster::Drop;
 
 /// Share of packets that [`Kind::Loss`] loses.
 const LOSS_PERCENT: u64 = 15;
@@ -16,7 +17,7 @@ pub struct Links {
 
 impl Links {
     /// What each host loses while `targets` are hit.
-    pub fn drops(&self, kind: Kind, targets: &[usize]) -> Vec<Vec<Drop>> {
+    pub fn drops(&self, kind: Kind, targets: &[usize]) -> Vec<Vec<PacketLoss>> {
         let mut drops = vec![Vec::new(); self.hosts.len()];
         let all = 0..self.hosts.len();
         match kind {
@@ -31,7 +32,7 @@ impl Links {
                 }
                 if kind == Kind::CutOff {
                     for target in targets {
-                        drops[*target].push(Drop {
+                        drops[*target].push(PacketLoss {
                             from: self.clients,
                             percent: 100,
                         });
@@ -65,8 +66,8 @@ impl Links {
         drops
     }
 
-    fn from(&self, host: usize, percent: u64) -> Drop {
-        Drop {
+    fn from(&self, host: usize, percent: u64) -> PacketLoss {
+        PacketLoss {
             from: self.hosts[host],
             percent,
         }

@@ -4,15 +4,12 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use nix::sys::signal::Signal;
+use testbed::{ProcessId, Random, Resource, output_async};
 use tokio::time::sleep;
 
 use super::Kind;
 use super::act::{FLAP_EVERY, LARGE_CLOCK_STEPS};
-use crate::cluster::disk::{self, Resource};
-use crate::cluster::{Cluster, set_clock};
-use crate::command::run_async;
-use crate::processes::Process;
-use crate::random::Random;
+use crate::cluster::Cluster;
 use crate::volumes;
 
 /// The names of processes.
@@ -39,8 +36,8 @@ pub async fn strike(
         Kind::Drain => volumes::drain(cluster, node).await?,
         Kind::LinkFlap => flap(cluster, host, random.between(0, 2)).await?,
         Kind::FlushRoutes => {
-            cluster.network.ip(host, "route flush table main")?;
-            cluster.network.link_up(host)?;
+            cluster.network.hosts[host].ip("route flush table main")?;
+            cluster.network.hosts[host].link_up()?;
         }
         Kind::FlushRules => {
             let script = "nft flush ruleset && echo 0 >/proc/sys/net/ipv4/ip_forward";
@@ -48,16 +45,18 @@ pub async fn strike(
         }
         Kind::DeleteBridge => {
             for bridge in bridges(cluster, host)? {
-                cluster.network.ip(host, &format!("link del {bridge}"))?;
+                cluster.network.hosts[host].ip(&format!("link del {bridge}"))?;
             }
         }
         Kind::KillDns => signal(DNS, Signal::SIGKILL),
         Kind::KillContainerd => signal(CONTAINERD, Signal::SIGKILL),
         Kind::PauseContainerd => signal(CONTAINERD, Signal::SIGSTOP),
         Kind::ReplaceContainerd => cluster.replace_containerd(node)?,
-        Kind::NodeFullDisk => disk::fill(&cluster.agents[node], Resource::Bytes),
-        Kind::NodeFullInodes => disk::fill(&cluster.agents[node], Resource::Inodes),
-        Kind::NodeClock => set_clock(&cluster.agents[node], *random.pick(&LARGE_CLOCK_STEPS))?,
+        Kind::NodeFullDisk => cluster.agents[node].disk().fill(Resource::Bytes),
+        Kind::NodeFullInodes => cluster.agents[node].disk().fill(Resource::Inodes),
+        Kind::NodeClock => cluster.agents[node]
+            .preload()
+            .set_clock(*random.pick(&LARGE_CLOCK_STEPS))?,
         other => bail!("{other} is no fault of a node"),
     }
     Ok(())
@@ -66,32 +65,34 @@ pub async fn strike(
 /// Undoes what no node can undo by itself.
 pub fn heal(cluster: &Cluster, node: usize) -> Result<()> {
     let agent = &cluster.agents[node];
-    disk::empty(agent);
-    if agent.clock_file().exists() {
-        set_clock(agent, 0)?;
-    }
-    cluster.network.link_up(cluster.agent_host(node))
+    agent.disk().empty();
+    agent.preload().reset()?;
+    cluster.network.hosts[cluster.agent_host(node)].link_up()
 }
 
 async fn flap(cluster: &Cluster, host: usize, times: u64) -> Result<()> {
-    let down = || cluster.network.ip(host, "link set eth0 down").map(drop);
+    let down = || {
+        cluster.network.hosts[host]
+            .ip("link set eth0 down")
+            .map(drop)
+    };
     for _ in 0..times {
         down()?;
         sleep(FLAP_EVERY).await;
-        cluster.network.link_up(host)?;
+        cluster.network.hosts[host].link_up()?;
         sleep(FLAP_EVERY).await;
     }
     down()
 }
 
 /// The node's processes of this name.
-pub fn named(cluster: &Cluster, node: usize, name: &str) -> Vec<Process> {
+pub fn named(cluster: &Cluster, node: usize, name: &str) -> Vec<ProcessId> {
     let all = cluster.node_processes(node).into_iter();
     all.filter(|process| process.is_named(name)).collect()
 }
 
 pub fn bridges(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
-    let listed = cluster.network.ip(host, "-brief link show type bridge")?;
+    let listed = cluster.network.hosts[host].ip("-brief link show type bridge")?;
     Ok(first_words(&listed))
 }
 
@@ -103,5 +104,5 @@ pub fn first_words(lines: &str) -> Vec<String> {
 /// Runs a script on the host; answers what it printed.
 pub async fn shell(cluster: &Cluster, host: usize, script: &str) -> Result<String> {
     let mut command = cluster.network.command(host, Path::new("sh"));
-    run_async(command.args(["-c", script])).await
+    output_async(command.args(["-c", script])).await
 }

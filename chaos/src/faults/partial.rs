@@ -7,16 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::{Value as Json, json};
+use testbed::{PacketLoss, output_async, until};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::Kind;
 use crate::check::serving::{SERVING_LIMIT, STEADY};
-use crate::cluster::{Api, Cluster, Drop, is_ready};
-use crate::command::run_async;
+use crate::cluster::{Api, Cluster, is_ready};
 use crate::history::{PartialFailure, Sample};
 use crate::volumes::asked;
-use crate::wait::until;
 use crate::{addresses, recovery};
 
 const PODS: &str = "/api/v1/namespaces/kube-public/pods";
@@ -64,7 +63,7 @@ pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure>
     harm(cluster, kind, victim, healthy).await?;
     let must_stay = kind == Kind::MastersDown;
     let samples = watch(cluster, healthy, must_stay).await;
-    cluster.network.set_drops(cluster.agent_host(victim), &[])?;
+    cluster.network.hosts[cluster.agent_host(victim)].set_losses(&[])?;
     super::heal(cluster).await?;
     if kind.needs_cable() {
         set_cable(cluster, false).await?;
@@ -88,21 +87,17 @@ async fn harm(cluster: &mut Cluster, kind: Kind, victim: usize, healthy: usize) 
         let masters = (0..cluster.members.len()).map(|master| cluster.address(master));
         let drops = masters
             .chain([cluster.network.api_vip()])
-            .map(|from| Drop { from, percent: 100 });
-        cluster
-            .network
-            .set_drops(host, &drops.collect::<Vec<_>>())?;
+            .map(|from| PacketLoss { from, percent: 100 });
+        cluster.network.hosts[host].set_losses(&drops.collect::<Vec<_>>())?;
         // A rollout of which the holder does not hear.
         replace_pod(cluster, healthy).await?;
     }
     if kind == Kind::CablePeerOff {
         cluster.agents[victim].kill().await?;
-        cluster.network.ip(host, "link set eth0 down")?;
+        cluster.network.hosts[host].ip("link set eth0 down")?;
     }
     if kind.needs_cable() {
-        cluster
-            .network
-            .ip(cluster.agent_host(1 - healthy), "link set eth1 down")?;
+        cluster.network.hosts[cluster.agent_host(1 - healthy)].ip("link set eth1 down")?;
     }
     Ok(())
 }
@@ -119,25 +114,22 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
     }
     let network = &cluster.network;
     if !is_plugged {
-        network.ip(hosts[0], "link del eth1")?;
+        network.hosts[hosts[0]].ip("link del eth1")?;
         return cluster.start_all();
     }
-    let other = network.namespace(hosts[1]).context("a namespace")?;
-    network.ip(
-        hosts[0],
-        &format!(
-            "link add eth1 type veth peer name eth1 netns {}",
-            other.display()
-        ),
-    )?;
+    let other = network.hosts[hosts[1]].namespace().context("a namespace")?;
+    network.hosts[hosts[0]].ip(&format!(
+        "link add eth1 type veth peer name eth1 netns {}",
+        other.display()
+    ))?;
     for host in hosts {
-        network.ip(host, &format!("addr add 192.0.2.{host}/24 dev eth1"))?;
-        network.ip(host, "link set eth1 up")?;
+        network.hosts[host].ip(&format!("addr add 192.0.2.{host}/24 dev eth1"))?;
+        network.hosts[host].ip("link set eth1 up")?;
     }
     cluster.start_all()?;
     until(SETUP_LIMIT, async || {
         for host in hosts {
-            let routes = cluster.network.ip(host, "route")?;
+            let routes = cluster.network.hosts[host].ip("route")?;
             ensure!(
                 routes.contains("via 192.0.2."),
                 "the cable is not used: {routes}"
@@ -145,7 +137,7 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
         }
         // The client's cache still has the holder of before the restart.
         let address = cluster.network.pool_address().to_string();
-        run_async(Command::new("ip").args(["neigh", "flush", "to", &address]))
+        output_async(Command::new("ip").args(["neigh", "flush", "to", &address]))
             .await
             .map(drop)
     })
@@ -205,10 +197,10 @@ async fn sample(cluster: &Cluster, healthy: usize) -> Sample {
         "4",
         &address,
     ];
-    let is_served = run_async(Command::new("curl").args(arguments))
+    let is_served = output_async(Command::new("curl").args(arguments))
         .await
         .is_ok();
-    let cached = run_async(Command::new("ip").args(["neigh", "show", &address]))
+    let cached = output_async(Command::new("ip").args(["neigh", "show", &address]))
         .await
         .unwrap_or_default();
     let mac = cached
@@ -216,9 +208,7 @@ async fn sample(cluster: &Cluster, healthy: usize) -> Sample {
         .skip_while(|word| *word != "lladdr")
         .nth(1);
     let has_mac = |node: &usize| {
-        let link = cluster
-            .network
-            .ip(cluster.agent_host(*node), "link show eth0");
+        let link = cluster.network.hosts[cluster.agent_host(*node)].ip("link show eth0");
         link.ok()
             .zip(mac)
             .is_some_and(|(link, mac)| link.contains(mac))

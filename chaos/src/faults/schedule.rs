@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use testbed::Random;
+
 use super::{Kind, Target};
-use crate::random::Random;
 
 /// Faults that begin together, and when all is well again.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +86,7 @@ fn strike(kind: Kind, random: &mut Random) -> Strike {
     Strike {
         kind,
         target: kind.target().unwrap_or(target),
-        random: random.next(),
+        random: random.next_u64(),
     }
 }
 

@@ -74,7 +74,7 @@ async fn state(cluster: &Cluster, kind: Kind, node: usize) -> Result<Option<BTre
             let found = named(cluster, node, name).into_iter();
             found.map(|process| process.0.to_string()).collect()
         }
-        (Kind::FlushRoutes, _) => first_words(&cluster.network.ip(host, "route")?),
+        (Kind::FlushRoutes, _) => first_words(&cluster.network.hosts[host].ip("route")?),
         (Kind::DeleteBridge, _) => bridges(cluster, host)?,
         (Kind::FlushRules, _) => {
             let script = "nft list tables && cat /proc/sys/net/ipv4/ip_forward";

@@ -1,10 +1,10 @@
 //! The fault after which only the witness has all acknowledged writes.
 
 use anyhow::{Context, Result, ensure};
+use testbed::until;
 
 use crate::cluster::{Cluster, leader};
 use crate::failover::{CONFIG_MAPS, LIMIT, leading, written};
-use crate::wait::until;
 
 /// Fails unless the master that was behind comes to lead, with what it had missed. The other one stays down.
 pub async fn leave_ahead(cluster: &mut Cluster, unique: u64) -> Result<()> {

@@ -86,9 +86,9 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<()> {
         .extension()
         .is_some_and(|end| end == "sst" || end == "blob")
     {
-        fs::hard_link(from, to)?
+        fs::hard_link(from, to)?;
     } else {
-        drop(fs::copy(from, to)?)
+        fs::copy(from, to)?;
     }
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value as Json;
+use testbed::until;
 use tokio::time::timeout;
 
 use super::pods::{PODS, WORKLOADS, path};
 use super::{CALL_LIMIT, Kube, Working, jobs, objects};
 use crate::cluster::Cluster;
 use crate::history::{History, MemberEnd};
-use crate::wait::until;
 
 /// All is well again within this after the last fault.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);

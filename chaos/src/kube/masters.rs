@@ -4,15 +4,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bench::WatchEvents;
 use bytes::Bytes;
 use hyper::Method;
+use testbed::Random;
 use tokio::time::sleep;
 
 use super::{CALL_LIMIT, Kube};
-use crate::bench::WatchEvents;
 use crate::cluster::Api;
 use crate::history::{Call, Operation, Outcome, Transaction};
-use crate::random::Random;
 
 const RETRY: Duration = Duration::from_millis(50);
 /// Calls after which a client moves though nothing failed, in the mean.

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use bench::Client;
+use testbed::Random;
 use tokio::time::{sleep, timeout};
 
 use super::{Shared, wire};
-use crate::bench::store::Client;
 use crate::cluster::connect;
 use crate::history::{Call, Condition, Key, Operation, Outcome, Seen, Transaction, Value};
-use crate::random::Random;
 
 /// A call without a response is given up after this.
 const CALL_LIMIT: Duration = Duration::from_secs(4);

@@ -34,7 +34,7 @@ fn number(slots: &[Cell<u32>], slot: usize) -> u32 {
 
 pub async fn run(mut caller: Caller, objects: Rc<Objects>, mean: Duration) {
     while !caller.stopping() {
-        let (kind, slot) = (caller.random.below(100), caller.random.next() as usize);
+        let (kind, slot) = (caller.random.below(100), caller.random.next_u64() as usize);
         match kind {
             0..55 => register(&mut caller, number(&objects.registers, slot % REGISTERS)).await,
             55..75 => list(&mut caller, number(&objects.lists, slot % LISTS)).await,

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bench::Stream;
+use testbed::Random;
 use tokio::time::{sleep, timeout};
 use xebec_proto::etcdserverpb as pb;
 
 use super::{Shared, wire};
-use crate::bench::store::Stream;
 use crate::cluster::connect;
 use crate::history::{Event, Gone, Mark, PREFIX, Response, Session, Space};
-use crate::random::Random;
 
 /// A member that says nothing for so long is left: it may be cut off.
 const SILENCE: Duration = Duration::from_secs(3);

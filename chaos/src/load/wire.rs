@@ -1,10 +1,10 @@
 //! Between the history's terms and etcd's messages.
 
 use anyhow::{Context, Result, bail};
+use bench::Client;
 use xebec_proto::etcdserverpb as pb;
 use xebec_proto::mvccpb;
 
-use crate::bench::store::Client;
 use crate::history::{By, Call, Condition, Event, Key, Outcome, Seen, Transaction, Value};
 
 /// Calls, and tells the response in the history's terms.

@@ -3,13 +3,13 @@
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::{Value as Json, json};
+use testbed::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{CALL_LIMIT, SETTLE_LIMIT, get};
 use crate::cluster::Cluster;
 use crate::volumes::IMAGE;
-use crate::wait::until;
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 /// A volume that was replaced by an empty one gets another value.

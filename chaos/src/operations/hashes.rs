@@ -1,15 +1,14 @@
 //! The masters' hashes at one revision, as `etcdctl endpoint hashkv` asks for them.
 
 use anyhow::{Context, Result, ensure};
+use bench::{Connection, Kubeconfig, frame};
 use hyper::Method;
 use prost::Message;
+use testbed::until;
 use xebec_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 
 use super::{CALL_LIMIT, SETTLE_LIMIT};
-use crate::bench::store::frame;
-use crate::bench::{Connection, Kubeconfig};
 use crate::cluster::Cluster;
-use crate::wait::until;
 
 const ETCD_PORT: u16 = 2379;
 const FRAME_HEADER_BYTES: usize = 5;

@@ -1,13 +1,13 @@
 //! The commands of each procedure, as the manual gives them for machines without the service.
 
 use anyhow::{Context, Result, ensure};
+use bench::Kubeconfig;
 use jiff::Timestamp;
+use testbed::until;
 
 use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
-use crate::bench::Kubeconfig;
 use crate::cluster::Api;
-use crate::wait::until;
 
 /// A copy runs beside the cluster for at least so many writes, which is longer than the election of an address takes.
 const WRITES_BESIDE_A_COPY: u64 = 15;
@@ -199,7 +199,7 @@ impl Operator {
             .context("in the copy")?;
         self.await_writes(WRITES_BESIDE_A_COPY).await?;
         let network = &self.cluster.network;
-        let addresses = network.ip(host, "-brief address")?;
+        let addresses = network.hosts[host].ip("-brief address")?;
         let holds_address = addresses.contains(&format!("{}/", network.api_vip()));
         ensure!(
             !holds_address,

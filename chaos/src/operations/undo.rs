@@ -3,11 +3,11 @@
 use anyhow::{Result, ensure};
 use hyper::Method;
 use serde_json::{Value as Json, json};
+use testbed::until;
 
 use super::{CALL_LIMIT, Operator, SETTLE_LIMIT, get, list};
 use crate::cluster::Api;
 use crate::volumes::IMAGE;
-use crate::wait::until;
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 /// Of the namespace and of each object. Every round uses it again, so an undo must find the last deletion.

@@ -1,10 +1,10 @@
 //! What must hold after every procedure.
 
 use anyhow::{Context, Result, ensure};
+use testbed::until;
 
 use super::inventory::Inventory;
 use super::{Operator, Procedure, SETTLE_LIMIT, application, hashes, writer};
-use crate::wait::until;
 
 impl Operator {
     pub(super) async fn verify(&mut self, procedure: Procedure) -> Result<()> {

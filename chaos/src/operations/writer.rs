@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bench::Kubeconfig;
 use hyper::Method;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ledger::Ledger;
 use super::list;
-use crate::bench::Kubeconfig;
 use crate::cluster::{Api, Cluster};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";

@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
+use testbed::Random;
 
 use super::clients::Clients;
 use super::points::{Replay, choose};
 use super::trace::Trace;
 use super::{PowerLossArgs, await_start, setting};
 use crate::cluster::Cluster;
-use crate::random::Random;
 
 pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     let mut setting = setting(args, 1, "alone")?;

@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
+use bench::Client;
 use bytes::Bytes;
+use testbed::Random;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use xebec_proto::etcdserverpb as pb;
-
-use crate::bench::store::Client;
-use crate::random::Random;
 
 const CLIENTS: usize = 8;
 /// Each client's own.
@@ -159,7 +158,7 @@ impl Clients {
             _ => VALUE_BYTES[3],
         };
         let len = random.between(8, bytes);
-        let words = (0..len.div_ceil(8)).flat_map(|_| random.next().to_le_bytes());
+        let words = (0..len.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes());
         (key, Some(words.collect()))
     }
 

@@ -13,9 +13,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use testbed::Random;
 
 use super::record::{Name, Record};
-use crate::random::Random;
 
 /// Parts of this size reach a disk whole or not at all, in any order.
 const SECTOR: usize = 512;

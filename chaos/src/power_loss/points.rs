@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use testbed::Random;
 
 use super::disk::{Disk, KEPT, Kept};
 use super::record::Traced;
-use crate::random::Random;
 
 /// A loss of power.
 #[derive(Clone, Copy, Debug)]

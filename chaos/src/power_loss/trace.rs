@@ -6,11 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use testbed::Random;
 
 use super::disk::{Disk, Kept};
 use super::record::{self, Traced};
 use crate::cluster::Member;
-use crate::random::Random;
 
 /// RocksDB's own log is written by a C stream, which is not recorded, and read by nobody.
 const NOT_RECORDED: &str = "LOG";

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
+use testbed::Random;
 use xebec_proto::etcdserverpb as pb;
 
 use super::clients::Clients;
@@ -12,7 +13,6 @@ use super::record::{Record, Traced};
 use super::trace::Trace;
 use super::{PowerLossArgs, START_LIMIT, await_start, setting};
 use crate::cluster::{Cluster, ask};
-use crate::random::Random;
 
 /// The member that loses power.
 const LOSER: usize = 2;

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use bench::escape;
+
 use super::{Statistics, timeline};
 use crate::run::Run;
 
@@ -113,10 +115,4 @@ fn faults(out: &mut String, run: &Run) {
     for why in &run.left_out {
         let _ = write!(out, "<p class=soft>Left out: {}</p>", escape(why));
     }
-}
-
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
 }

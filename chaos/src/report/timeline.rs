@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use super::page::escape;
+use bench::escape;
+
 use super::{MS, Statistics};
 use crate::run::Run;
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value as Json, json};
+use testbed::{beside, until};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{CALL_LIMIT, NODE_LIMIT};
 use crate::cluster::{Api, Cluster, Member};
-use crate::run::beside;
-use crate::wait::until;
 
 const NAME: &str = "disks.example";
 pub const CLASS: &str = "disks";

@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::Value as Json;
+use testbed::until;
 
 use super::objects::{DEPLOYMENTS, STATEFUL_SETS};
 use super::{CALL_LIMIT, VOLUMES, Working, journal, journal_of, read};
 use crate::cluster::{Api, Cluster};
 use crate::failover::PODS;
 use crate::history::{History, MemberEnd};
-use crate::wait::until;
 use crate::{baseline, recovery};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";

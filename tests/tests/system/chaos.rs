@@ -4,16 +4,16 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{binary, contains};
+use tests::{binary, built, contains};
 
 /// `chaos COMMAND FLAGS`: what it says.
 pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
     let directory = tempfile::tempdir()?;
-    let mut chaos = Command::new(built("chaos")?);
+    // As root, it too runs only in a sandbox.
+    let mut chaos = Command::new(binary()?.with_file_name("chaos"));
     chaos.args(command.split(' ')).arg("--data-dir");
     chaos.arg(directory.path().join("chaos")).args(flags);
     let output = chaos.output().context("chaos")?;
@@ -23,13 +23,6 @@ pub fn run_chaos(command: &str, flags: &[&str]) -> Result<String> {
     let why = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{printed}\n{why}");
     Ok(printed)
-}
-
-/// A program beside the binary.
-fn built(name: &str) -> Result<PathBuf> {
-    let program = binary()?.with_file_name(name);
-    ensure!(program.is_file(), "{} is not built", program.display());
-    Ok(program)
 }
 
 fn chaos(flags: &[&str]) -> Result<()> {

@@ -8,3 +8,4 @@ mod network;
 mod ordinary_pods;
 mod restore;
 mod runtime;
+mod two_faults;

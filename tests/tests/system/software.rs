@@ -40,7 +40,7 @@ fn master(host: Host, name: &str, join: &[String]) -> Result<Machine> {
 #[test]
 fn software_outlives_the_leader() -> Result<()> {
     if from_conda().is_none() {
-        testbed_core::skip::because("helm, Prometheus and PostgreSQL are not installed");
+        tests::skip::because("helm, Prometheus and PostgreSQL are not installed");
         return Ok(());
     }
     let network = Network::new()?;

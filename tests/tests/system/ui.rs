@@ -1,11 +1,10 @@
 //! The page in headless Chromium, the report and `xebec status`, on a cluster whose workloads fail in the usual ways. Needs root.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{Cluster, binary, contains, eventually, python_clients, repository, run, token, xebec};
+use tests::{Cluster, binary, contains, eventually, python, repository, run, token, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const CAUSES: [&str; 6] = [
@@ -19,11 +18,9 @@ const CAUSES: [&str; 6] = [
 
 /// Runs a script of `ui/`, and prints what it printed.
 pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
-    let mut python = Command::new("python3");
+    let script = format!("tests/tests/system/ui/{script}");
+    let mut python = python(&script, Some("playwright"))?;
     python
-        .arg("-B")
-        .arg(repository().join("tests/tests/system/ui").join(script))
-        .env("PYTHONPATH", python_clients("playwright")?)
         .env("XEBEC", binary()?)
         .env("KUBECTL", cluster.kubectl()?.program())
         .env("KUBECONFIG", cluster.kubeconfig());

@@ -50,7 +50,7 @@ impl Setup {
     /// The chart `app` and the index of a repository are in `server/static`.
     fn new() -> Result<Option<Self>> {
         let Some(programs) = from_conda() else {
-            testbed_core::skip::because("helm is not installed");
+            tests::skip::because("helm is not installed");
             return Ok(None);
         };
         let programs = programs.join("bin");

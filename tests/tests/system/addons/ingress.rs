@@ -46,7 +46,7 @@ const GATEWAY_KINDS: [(&str, &str); 7] = [
 fn an_ingress_and_an_http_route_each_give_a_page() -> Result<()> {
     let image = cache().context("no cache")?.join("traefik/image.tar");
     if !image.exists() {
-        testbed_core::skip::because("Traefik is not installed");
+        tests::skip::because("Traefik is not installed");
         return Ok(());
     }
     let mut cluster = Cluster::with_node()?;
@@ -117,7 +117,7 @@ fn serves_page(url: &str, host: &str) -> Result<()> {
 
 /// The CRDs of the Gateway API's release if the outside data has them, and else CRDs of the same names without a schema.
 fn install_gateway_crds(kubectl: &Kubectl) -> Result<()> {
-    if let Some(file) = testbed_core::skip::outside_data("software/gateway-api.yaml") {
+    if let Some(file) = tests::skip::outside_data("software/gateway-api.yaml") {
         return kubectl
             .run(&format!("apply --server-side -f {}", file.display()))
             .map(drop);

@@ -1,19 +1,14 @@
 //! The quick form of `tests/tenants`: one tenant's extreme objects do not disturb another tenant.
 
-use std::process::Command;
-
 use anyhow::{Result, ensure};
-use tests::{binary, example_images, repository};
+use tests::{binary, example_images, python};
 
 /// Every kind's highest numbers, and the largest objects of the kinds that cost the most.
 const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]
 fn its_neighbour_notices_nothing() -> Result<()> {
-    let mut python = Command::new("python3");
-    python
-        .arg("-B")
-        .arg(repository().join("tests/tenants/run.py"));
+    let mut python = python("tests/tenants/run.py", None)?;
     python.args([binary()?, example_images()?]);
     ensure!(
         python.args(["--only", CASES]).status()?.success(),

@@ -29,7 +29,7 @@ const BY_RULES: [(&str, &str, &str); 2] = [
 ];
 
 fn files() -> Result<Vec<PathBuf>> {
-    let Some(folder) = testbed_core::skip::outside_data("software/crds") else {
+    let Some(folder) = tests::skip::outside_data("software/crds") else {
         return Ok(Vec::new());
     };
     let mut files = Vec::new();

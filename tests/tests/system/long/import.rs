@@ -1,15 +1,13 @@
 //! A running cluster of upstream's programs is imported, and its node changes over.
 
-use std::process::Command;
-
 use anyhow::{Context, Result};
-use tests::{binary, cache, etcd_3_5, example_images, kubectls, repository, run};
+use tests::{binary, cache, etcd_3_5, example_images, kubectls, python, run};
 
 #[test]
 fn an_upstream_cluster_goes_on() -> Result<()> {
     let upstream = cache().context("no home directory")?.join("kubernetes/bin");
     if !upstream.exists() {
-        testbed_core::skip::because("kube-apiserver is not installed");
+        tests::skip::because("kube-apiserver is not installed");
         return Ok(());
     }
     let links = tempfile::tempdir()?;
@@ -22,9 +20,8 @@ fn an_upstream_cluster_goes_on() -> Result<()> {
     let all = ours
         .chain(std::env::split_paths(&path))
         .chain([links.path().to_owned()]);
-    let mut python = Command::new("python3");
-    python.env("PATH", std::env::join_paths(all)?).arg("-B");
-    python.arg(repository().join("tests/tests/system/long/import/takeover.py"));
+    let mut python = python("tests/tests/system/long/import/takeover.py", None)?;
+    python.env("PATH", std::env::join_paths(all)?);
     println!(
         "{}",
         run(python.args([binary()?, example_images()?]), "")?.ok()?

@@ -2,6 +2,7 @@
 
 mod autoscaling;
 mod check_perf;
+mod faults;
 mod kube_prometheus;
 mod limits;
 mod rollout;

@@ -228,7 +228,7 @@ fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
 fn all_masters_are_destroyed_under_load_and_the_bucket_brings_them_back() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
     if !weed.exists() {
-        testbed_core::skip::because("SeaweedFS is not installed");
+        tests::skip::because("SeaweedFS is not installed");
         return Ok(());
     }
     let (network, storage) = (Network::new()?, tempfile::tempdir()?);

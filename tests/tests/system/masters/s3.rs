@@ -89,7 +89,7 @@ fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()>
 fn a_lost_machine_comes_back_from_the_bucket_and_the_token() -> Result<()> {
     let weed = cache().context("no home directory")?.join("s3/bin/weed");
     if !weed.exists() {
-        testbed_core::skip::because("SeaweedFS is not installed");
+        tests::skip::because("SeaweedFS is not installed");
         return Ok(());
     }
     let (storage, port) = (tempfile::tempdir()?, free_port()?);

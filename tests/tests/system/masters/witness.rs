@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use testbed_core::free_port;
+use tests::free_port;
 use tests::{Cluster, Process, binary, contains, eventually, run, token, xebec};
 
 /// What a busy machine may take for one step.

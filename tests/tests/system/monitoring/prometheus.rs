@@ -12,7 +12,7 @@ use tests::{Process, cache, free_port, from_conda, run};
 pub fn installed() -> Option<PathBuf> {
     let found = from_conda().map(|folder| folder.join("bin/prometheus"));
     if found.is_none() {
-        testbed_core::skip::because("Prometheus is not installed");
+        tests::skip::because("Prometheus is not installed");
     }
     found
 }

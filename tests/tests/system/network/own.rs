@@ -150,7 +150,7 @@ fn pods_services_and_names_work_with_the_parts_of_others() -> Result<()> {
 
     let programs = cache().map(|cache| cache.join("upstream/bin"));
     let Some(programs) = programs.filter(|folder| folder.join("coredns").is_file()) else {
-        testbed_core::skip::because("kube-proxy and CoreDNS are not installed");
+        tests::skip::because("kube-proxy and CoreDNS are not installed");
         return Ok(());
     };
     services_and_names(&node, &kubectl, &programs)

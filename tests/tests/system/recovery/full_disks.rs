@@ -108,11 +108,11 @@ fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() ->
     })?;
     refuses_writes(&kubectl)?;
     master.machine.kill()?;
-    testbed_core::fill_disk::inodes(&master.disk.path)?;
+    tests::fill_disk::inodes(&master.disk.path)?;
     master.machine.spawn()?;
     reports(&kubectl, OUT_OF_SPACE)?;
     refuses_writes(&kubectl)?;
-    testbed_core::fill_disk::undo(&master.disk.path)?;
+    tests::fill_disk::undo(&master.disk.path)?;
     kubectl.run("scale deployment hog --replicas=0")?;
     eventually("the pod is gone", WAIT_TIMEOUT, || {
         let pods = kubectl.run("get pods -o name")?;
@@ -167,18 +167,18 @@ fn one_full_master_of_three_leaves_the_endpoints_and_comes_back() -> Result<()> 
     };
     endpoints_are(3)?;
 
-    testbed_core::fill_disk::bytes(&full.disk.path)?;
+    tests::fill_disk::bytes(&full.disk.path)?;
     reports(&at_full, "has stepped down")?;
     endpoints_are(2)?;
     kubectl.run("create configmap while-full")?;
     kubectl.run("get --raw /readyz")?;
     full.machine.kill()?;
-    testbed_core::fill_disk::bytes(&full.disk.path)?;
+    tests::fill_disk::bytes(&full.disk.path)?;
     full.machine.spawn()?;
     reports(&at_full, "has stepped down")?;
     kubectl.run("create configmap after-its-restart")?;
 
-    testbed_core::fill_disk::undo(&full.disk.path)?;
+    tests::fill_disk::undo(&full.disk.path)?;
     endpoints_are(3)?;
     at_full.run("get configmap while-full after-its-restart")?;
     eventually("it is healthy", WAIT_TIMEOUT, || {
@@ -207,7 +207,7 @@ fn upgrade_on_a_full_disk(release: &str) -> Result<()> {
     let kubectl = master.machine.kubectl()?;
     writes(&kubectl, "before")?;
     kubectl.run("create deployment web --image=xebec-example:1")?;
-    testbed_core::fill_disk::bytes(&master.disk.path)?;
+    tests::fill_disk::bytes(&master.disk.path)?;
     refuses_writes(&kubectl)?;
     master.machine.kill()?;
     master.machine.program = binary()?;
@@ -215,7 +215,7 @@ fn upgrade_on_a_full_disk(release: &str) -> Result<()> {
     eventually("a Deployment is scaled down", WAIT_TIMEOUT, || {
         kubectl.run("scale deployment web --replicas=0")
     })?;
-    testbed_core::fill_disk::undo(&master.disk.path)?;
+    tests::fill_disk::undo(&master.disk.path)?;
     writes(&kubectl, "after")?;
     if RELEASES.last() != Some(&release) {
         return Ok(());

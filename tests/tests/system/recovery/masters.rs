@@ -1,14 +1,13 @@
 //! Masters whose clocks and addresses change, and what their health says.
 
-use std::os::unix::fs::{FileExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Cluster, Host, Machine, Network, Output, Process, binary, contains, eventually, ready_nodes,
-    run, token, xebec,
+    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built,
+    contains, eventually, ready_nodes, run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -84,23 +83,16 @@ fn a_master_without_a_quorum_says_so_in_every_way() -> Result<()> {
     shows(&first, "etcd: no quorum: the API starts when")?;
 
     // The other returns with its clock years behind, and issues a certificate that is expired for the first.
-    let offset = second.data_dir().join("offset");
-    set_clock(&offset, -800)?;
+    let clock = Preload::of(second.data_dir());
+    second.environment = wrong_clock(&clock, -800)?;
     std::fs::remove_file(
         second
             .data_dir()
             .join("server/tls/etcd/peer-server-client.crt"),
     )?;
-    let wrong_clock = [
-        format!("LD_PRELOAD={}", clock_library()?.display()),
-        format!("CLOCK_OFFSET_FILE={}", offset.display()),
-        binary()?.display().to_string(),
-    ];
-    second.arguments.splice(..0, wrong_clock);
-    second.program = "env".into();
     second.spawn()?;
     shows(&second, "etcd: no quorum: the API starts when")?;
-    set_clock(&offset, 0)?;
+    clock.set_clock(0)?;
     eventually(
         "only the lack of a third voter is left",
         WAIT_TIMEOUT,
@@ -201,22 +193,11 @@ fn a_master_waits_for_its_address_and_disks_and_follows_a_new_address() -> Resul
     Ok(())
 }
 
-fn clock_library() -> Result<PathBuf> {
-    let library = binary()?.with_file_name("libclock_offset.so");
-    ensure!(library.is_file(), "cargo build -p clock-offset");
-    Ok(library)
-}
-
-/// Sets the clock of the process that has this file as `CLOCK_OFFSET_FILE`. In place: the file is mapped.
-fn set_clock(file: &Path, days: i64) -> Result<()> {
-    let mut options = std::fs::File::options();
-    let file = options
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(file)?;
-    let nanoseconds = days * DAY_SECONDS * 1_000_000_000;
-    Ok(file.write_all_at(&nanoseconds.to_ne_bytes(), 0)?)
+/// The variables of a process whose clock is wrong by so many days at its start.
+fn wrong_clock(clock: &Preload, days: i64) -> Result<Vec<(String, String)>> {
+    let environment = clock.environment(None, Some(&built(CLOCK_OFFSET)?))?;
+    clock.set_clock(days * DAY_SECONDS)?;
+    Ok(environment)
 }
 
 /// kubectl has the right time throughout.
@@ -226,15 +207,12 @@ fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
     for (number, at_first_start) in [(11, -800), (12, 800)] {
         let directory = tempfile::tempdir()?;
         let (host, data) = (network.host(number)?, directory.path());
-        let offset = data.join("offset");
-        set_clock(&offset, at_first_start)?;
+        let clock = Preload::of(data);
         let mut command = host.command(binary()?);
         command
             .args(["server", "--disable-agent", "--data-dir"])
             .arg(data);
-        command
-            .env("LD_PRELOAD", clock_library()?)
-            .env("CLOCK_OFFSET_FILE", &offset);
+        command.envs(wrong_clock(&clock, at_first_start)?);
         let _master = Process::start(&mut command, &data.join("log"))?;
         let kubeconfig = data.join("server/admin.kubeconfig");
         eventually("it starts", WAIT_TIMEOUT, || {
@@ -243,7 +221,7 @@ fn certificates_are_valid_after_every_step_of_the_clock() -> Result<()> {
         let kubectl = tests::kubectls().pop().context("no kubectl")?;
         let kubectl = tests::Kubectl::new(kubectl, &kubeconfig);
         for days in [0, 2000, 0, -2000, 0] {
-            set_clock(&offset, days)?;
+            clock.set_clock(days * DAY_SECONDS)?;
             eventually("kubectl is served", WAIT_TIMEOUT, || {
                 kubectl.run("get namespaces")?;
                 xebec(&kubeconfig, &["status"])

@@ -3,27 +3,18 @@
 
 mod rust;
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
-use tests::{Program, StoreProcess, contains, python_clients, repository, run};
+use tests::{Program, StoreProcess, contains, run};
 
 /// Runs a script of this folder with the clients in one of the installed folders; what it says ends with `last`.
 fn python(clients: &str, script: &str, last: &str) -> Result<()> {
     let store = StoreProcess::start(Program::Xebec, &[])?;
-    let script = repository()
-        .join("tests/tests/system/store/clients")
-        .join(script);
-    let mut python = Command::new("python3");
-    python
-        .env("PYTHONPATH", python_clients(clients)?)
-        // The sources' folder stays as it is.
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        .arg(&script)
-        .arg(format!("127.0.0.1:{}", store.port()));
+    let script = format!("tests/tests/system/store/clients/{script}");
+    let mut python = tests::python(&script, Some(clients))?;
+    python.arg(format!("127.0.0.1:{}", store.port()));
     let output = run(&mut python, "")?;
     println!("{}{}", output.stdout, output.stderr);
-    ensure!(output.success, "{} ended with an error", script.display());
+    ensure!(output.success, "{script} ended with an error");
     contains(&output.stdout, last).with_context(|| store.log())
 }
 

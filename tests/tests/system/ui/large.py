@@ -1,15 +1,12 @@
 """Fills a control plane with nodes and pods, uses the page while pods change, and measures its longest frame."""
 
-import json
 import os
-import ssl
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPSConnection
-from pathlib import Path
 
 from browser import SECTIONS, chromium, kubectl, open_section, shows, ui
+from testbed import Api
 
 NODES, PODS_OF_NODE, MAX_PAUSE_MS = 500, 20, 100
 PODS = "/api/v1/namespaces/default/pods"
@@ -20,36 +17,23 @@ new PerformanceObserver(list => pauses.push(...list.getEntries().map(frame => [M
   frame.scripts.map(script => `${script.invoker} ${Math.round(script.duration)}`)])))
   .observe({type: "long-animation-frame"})"""
 
-tls = Path(os.environ["KUBECONFIG"]).parent / "tls"
-context = ssl.create_default_context(cafile=tls / "ca.crt")
-context.load_cert_chain(tls / "admin.crt", tls / "admin.key")
-server = kubectl("config view -o jsonpath={.clusters[0].cluster.server}").removeprefix("https://")
-
-
-def send(api, method, path, body):
-    media_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
-    api.request(method, path, json.dumps(body).encode(), {"Content-Type": media_type})
-    response = api.getresponse()
-    text = response.read()
-    assert response.status < 300, text
-
 
 def status(is_ready):
     return {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]}}
 
 
 def fill(node):
-    api = HTTPSConnection(server, context=context)
-    send(api, "POST", "/api/v1/nodes", {"metadata": {"name": f"node-{node}"}, **status(True)})
+    api = Api(os.environ["KUBECONFIG"], keep_alive=True)
+    api.send("POST", "/api/v1/nodes", {"metadata": {"name": f"node-{node}"}, **status(True)})
     for pod in range(PODS_OF_NODE):
-        send(api, "POST", PODS, {"metadata": {"name": f"pod-{node}-{pod}"}, "spec": {**SPEC, "nodeName": f"node-{node}"}})
-        send(api, "PATCH", f"{PODS}/pod-{node}-{pod}/status", status(pod > 0))
+        api.send("POST", PODS, {"metadata": {"name": f"pod-{node}-{pod}"}, "spec": {**SPEC, "nodeName": f"node-{node}"}})
+        api.send("PATCH", f"{PODS}/pod-{node}-{pod}/status", status(pod > 0))
 
 
 def churn():
-    api = HTTPSConnection(server, context=context)
+    api = Api(os.environ["KUBECONFIG"], keep_alive=True)
     for turn in range(10**6):
-        send(api, "PATCH", f"{PODS}/pod-{turn % NODES}-1/status", status(turn // NODES % 2 == 1))
+        api.send("PATCH", f"{PODS}/pod-{turn % NODES}-1/status", status(turn // NODES % 2 == 1))
         time.sleep(0.02)
 
 

@@ -37,7 +37,7 @@ const FAULTS: [(&str, Fault); 5] = [
 #[test]
 fn databases_keep_their_rows() -> Result<()> {
     let Some(programs) = from_conda() else {
-        testbed_core::skip::because("PostgreSQL is not installed");
+        tests::skip::because("PostgreSQL is not installed");
         return Ok(());
     };
     let mut cluster = found()?;

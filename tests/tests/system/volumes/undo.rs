@@ -27,7 +27,7 @@ fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
 #[test]
 fn a_namespace_comes_back_with_its_rows_after_the_leader_died() -> Result<()> {
     let Some(programs) = from_conda() else {
-        testbed_core::skip::because("PostgreSQL and helm are not installed");
+        tests::skip::because("PostgreSQL and helm are not installed");
         return Ok(());
     };
     let mut cluster = found()?;

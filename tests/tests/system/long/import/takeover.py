@@ -8,7 +8,7 @@ import sys
 import urllib.request
 
 import upstream
-from upstream import ADDRESS, ETCD, NODE, kill, sh, start, wait
+from upstream import ADDRESS, ETCD, NODE, kill, sh, start, testbed, wait
 
 XEBEC, IMAGES = sys.argv[1:3]
 OBJECTS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "objects.yaml")
@@ -80,7 +80,7 @@ def old_cluster():
         sh(f"kubectl rollout status {workload} --timeout 5m")
     sh("kubectl wait job/once --for condition=Complete --timeout 5m")
     kill("controllers", "scheduler")
-    sh(f"kill -STOP {upstream.processes['kubelet'].pid}")
+    sh(f"kill -STOP {testbed.pid('kubelet')}")
     before, containers = objects(), sh(CONTAINERS)
     kill("apiserver")
     sh(f"etcdctl --endpoints {ETCD} snapshot save snapshot.db")
@@ -94,7 +94,7 @@ def take_over(containers):
     print(report, flush=True)
     assert all(part in report for part in ("CoreDNS", "kube-proxy", "/run/local-path", "api.example", "10.244.0.0/16"))
     start("master", f"{XEBEC} server --data-dir master --disable-agent")
-    sh(f"kill -CONT {upstream.processes['kubelet'].pid}")
+    sh(f"kill -CONT {testbed.pid('kubelet')}")
     wait("kubectl get --raw /readyz")
     request = urllib.request.Request(f"https://{ADDRESS}:6443/api", headers={"Authorization": f"Bearer {token}"})
     urllib.request.urlopen(request, context=ssl.create_default_context(cafile="pki/ca.crt"))
@@ -145,5 +145,5 @@ if __name__ == "__main__":
     try:
         main()
     except BaseException:
-        print(sh("tail -n 12 *.log | cut -c -300"))
+        testbed.print_logs()
         raise

@@ -3,16 +3,12 @@ import base64
 import json
 import os
 import subprocess
-import time
 
-ADDRESS, NODE = "198.19.255.2", "old"
+from testbed import ADDRESS, Testbed, show_kubelet_its_sysctls, within
+
+NODE = "old"
 ETCD = "http://127.0.0.1:12379"
-# The sandbox keeps the host's sysctls read-only, so the kubelet is shown files that have what it would write.
-SYSCTLS = {
-    "vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/panic": 10, "kernel/panic_on_oops": 1,
-    "kernel/keys/root_maxkeys": 1000000, "kernel/keys/root_maxbytes": 25000000,
-}
-processes = {}
+testbed = Testbed()
 
 
 def sh(command):
@@ -21,25 +17,20 @@ def sh(command):
     return done.stdout
 
 
-def wait(command, seconds=240):
-    end = time.monotonic() + seconds
-    while True:
-        try:
-            return sh(command)
-        except AssertionError:
-            if time.monotonic() > end:
-                raise
-            time.sleep(2)
+def wait(command):
+    """Repeats the command until it succeeds, and returns what it printed. The last attempt shows why it did not."""
+    printed = []
+    within(240, lambda: printed.append(sh(command)) or printed, 2, ignoring=[AssertionError])
+    return printed[0] if printed else sh(command)
 
 
 def start(name, command):
-    processes[name] = subprocess.Popen(command.split(), stdout=open(f"{name}.log", "a"), stderr=subprocess.STDOUT)
+    testbed.start(name, *command.split())
 
 
 def kill(*names):
     for name in names:
-        processes[name].kill()
-        processes.pop(name).wait()
+        testbed.stop(name, kill=True)
 
 
 def write(path, *documents):
@@ -98,8 +89,7 @@ def node(images):
             restrict_oom_score_adj = true""")
     start("containerd", "containerd --config containerd.toml")
     wait(f"ctr -n k8s.io images import '{images}'")
-    for name, value in SYSCTLS.items():
-        sh(f"file=$(mktemp); echo {value} >$file; mount -n --bind $file /proc/sys/{name}")
+    show_kubelet_its_sysctls()
     write("kubelet.json", {
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "clusterDNS": ["10.96.0.10"],
         "authentication": {"x509": {"clientCAFile": "pki/ca.crt"}}, "failSwapOn": False, "oomScoreAdj": 0,

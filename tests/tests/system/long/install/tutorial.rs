@@ -48,7 +48,7 @@ fn leader(status: &str) -> Result<usize> {
 #[test]
 fn the_tutorial_keeps_a_volume_through_a_killed_leader() -> Result<()> {
     let Some(conda) = from_conda() else {
-        testbed_core::skip::because("helm is not installed");
+        tests::skip::because("helm is not installed");
         return Ok(());
     };
     let packages = Packages::get()?;

@@ -9,7 +9,7 @@ use crate::monitoring::{OF_LOAD, lines, shipped};
 
 #[test]
 fn its_alerts_are_right() -> Result<()> {
-    let Some(folder) = testbed_core::skip::outside_data("kube-prometheus") else {
+    let Some(folder) = tests::skip::outside_data("kube-prometheus") else {
         return Ok(());
     };
     let Some(program) = installed() else {

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
-use tests::{binary, run};
+use anyhow::{Result, ensure};
+use tests::{SLOW_FSYNC, binary, built, run};
 
 /// Seconds that each delay lasts.
 const STEP: &str = "2";
@@ -11,15 +11,7 @@ const STEP: &str = "2";
 #[test]
 fn members_with_slow_disks_refuse_nothing_and_lose_nothing() -> Result<()> {
     let xebec = binary()?;
-    let built = xebec.parent().context("the binary is in a folder")?;
-    let (chaos, shim) = (built.join("chaos"), built.join("libslow_fsync.so"));
-    for file in [&chaos, &shim] {
-        ensure!(
-            file.is_file(),
-            "{} is missing: cargo build --workspace --lib --bins",
-            file.display()
-        );
-    }
+    let (chaos, shim) = (built("chaos")?, built(SLOW_FSYNC)?);
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(chaos);
     command

@@ -79,7 +79,7 @@ fn upstream() -> Option<std::path::PathBuf> {
     let programs = cache().map(|cache| cache.join("upstream/bin"));
     let programs = programs.filter(|folder| folder.join("coredns").is_file());
     if programs.is_none() {
-        testbed_core::skip::because("kube-proxy and CoreDNS are not installed");
+        tests::skip::because("kube-proxy and CoreDNS are not installed");
     }
     programs
 }

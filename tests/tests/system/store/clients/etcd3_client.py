@@ -8,6 +8,7 @@ import threading
 import time
 
 import etcd3
+from testbed import within
 
 LIMIT = 30
 
@@ -20,12 +21,7 @@ def check(what, holds):
 
 def until(what, condition):
     """Waits for a condition that the other side brings about."""
-    deadline = time.monotonic() + LIMIT
-    while not condition():
-        if time.monotonic() > deadline:
-            check(f"{what}, within {LIMIT} s", False)
-        time.sleep(0.05)
-    check(what, True)
+    check(what, within(LIMIT, condition, 0.05))
 
 
 def keys(client):

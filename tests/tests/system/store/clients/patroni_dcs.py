@@ -11,6 +11,7 @@ import sys
 import time
 
 from patroni.dcs import get_dcs
+from testbed import within
 
 TTL = 4
 LIMIT = 40
@@ -31,12 +32,7 @@ def member(name, ctl=False):
 
 def until(what, condition):
     """Waits for a condition that the other side brings about."""
-    deadline = time.monotonic() + LIMIT
-    while not condition():
-        if time.monotonic() > deadline:
-            check(f"{what}, within {LIMIT} s", False)
-        time.sleep(0.1)
-    check(what, True)
+    check(what, within(LIMIT, condition, 0.1))
 
 
 def be_the_silent_leader():

@@ -1,0 +1,101 @@
+//! What the day's load writes.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use testbed::Random;
+
+use crate::definitions::folder;
+
+pub const NAMESPACE: &str = "day";
+/// Before base64, which Helm applies itself.
+const RELEASE_BYTES: usize = 150_000;
+
+/// An object for server-side apply. It is JSON, which is what client-go sends.
+#[derive(Clone)]
+pub struct Manifest {
+    pub path: String,
+    pub body: Bytes,
+}
+
+/// Without those that need a conversion webhook.
+pub fn crds(from: &Path) -> Result<Vec<Manifest>> {
+    let mut crds = folder::originals(from)?;
+    crds.retain(|crd| crd["spec"]["conversion"]["strategy"] != "Webhook");
+    let needed = "certificates.cert-manager.io";
+    ensure!(
+        crds.iter().any(|crd| crd["metadata"]["name"] == needed),
+        "{} lacks the CRD {needed}",
+        from.display()
+    );
+    let manifest = |crd: &Value| {
+        let name = crd["metadata"]["name"]
+            .as_str()
+            .context("a CRD has no name")?;
+        Ok(Manifest {
+            path: format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"),
+            body: crd.to_string().into(),
+        })
+    };
+    crds.iter().map(manifest).collect()
+}
+
+fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) -> Manifest {
+    let object =
+        json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec});
+    Manifest {
+        path: format!(
+            "/apis/{api_version}/namespaces/{NAMESPACE}/{}s/{name}",
+            kind.to_lowercase()
+        ),
+        body: object.to_string().into(),
+    }
+}
+
+/// Random bytes stand for the compressed release.
+pub fn release(number: usize) -> Bytes {
+    let mut random = Random::new(0).fork(number as u64);
+    let bytes: Vec<u8> = (0..RELEASE_BYTES / 8)
+        .flat_map(|_| random.next_u64().to_le_bytes())
+        .collect();
+    let secret = json!({
+        "metadata": {"name": format!("r{number}"), "labels": {"owner": "helm"}},
+        "data": {"release": STANDARD.encode(STANDARD.encode(bytes))},
+    });
+    secret.to_string().into()
+}
+
+pub fn deployment(number: usize) -> Manifest {
+    let name = format!("a{number}");
+    let container = json!({
+        "name": "c", "image": "app:1", "ports": [{"containerPort": 80}], "env": [{"name": "A", "value": "1"}, {"name": "B", "value": "2"}],
+        "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}], "readinessProbe": {"httpGet": {"path": "/ready", "port": 80}},
+        "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}},
+    });
+    let spec = json!({
+        "replicas": 0, "selector": {"matchLabels": {"app": name}},
+        "template": {"metadata": {"labels": {"app": name}}, "spec": {"volumes": [{"name": "tmp", "emptyDir": {}}], "containers": [container]}},
+    });
+    manifest("apps/v1", "Deployment", &name, &spec)
+}
+
+pub fn certificate(number: usize) -> Manifest {
+    let name = format!("c{number}");
+    let spec = json!({"secretName": name, "dnsNames": [format!("{name}.example")], "issuerRef": {"name": "ca"}});
+    manifest("cert-manager.io/v1", "Certificate", &name, &spec)
+}
+
+pub fn lease(number: usize) -> Manifest {
+    let spec = json!({"holderIdentity": "a", "renewTime": format!("{:.6}", Timestamp::now())});
+    manifest(
+        "coordination.k8s.io/v1",
+        "Lease",
+        &format!("l{number}"),
+        &spec,
+    )
+}

@@ -1,0 +1,177 @@
+//! The servers that are compared: some run already, others are started here with fresh directories on loopback.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use testbed::Loopback;
+
+use super::wire::Wire;
+use crate::etcd_client::{Client, says_it_leads};
+
+const START_LIMIT: Duration = Duration::from_secs(60);
+
+/// What a member is in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Role {
+    Leader,
+    Follower,
+}
+
+/// One cluster under test.
+pub struct Server {
+    pub name: String,
+    pub urls: Vec<String>,
+    /// Empty if it runs elsewhere: then nothing is known of its CPU time.
+    pub pids: Vec<u32>,
+    /// The members that were started here.
+    cluster: Loopback,
+}
+
+/// `NAME=URL[,URL…]`: a cluster that runs already.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    pub name: String,
+    urls: Vec<String>,
+}
+
+impl std::str::FromStr for Peer {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (name, urls) = text.split_once('=').context("NAME=URL is wanted")?;
+        let urls = urls.split(',').map(str::to_owned).collect();
+        Ok(Self {
+            name: name.to_owned(),
+            urls,
+        })
+    }
+}
+
+impl Peer {
+    /// `pids`: `NAME=PID` of all peers.
+    pub fn server(self, pids: &[(String, u32)]) -> Server {
+        let mine = pids.iter().filter(|(name, _)| *name == self.name);
+        Server {
+            pids: mine.map(|(_, pid)| *pid).collect(),
+            name: self.name,
+            urls: self.urls,
+            cluster: Loopback::default(),
+        }
+    }
+}
+
+/// `NAME[=PROGRAM]`: a server that is started here. A program named `xebec` is run as `xebec store`.
+#[derive(Clone, Debug)]
+pub struct Start {
+    pub name: String,
+    pub program: PathBuf,
+}
+
+impl std::str::FromStr for Start {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (name, program) = text.split_once('=').unwrap_or((text, text));
+        Ok(Self {
+            name: name.to_owned(),
+            program: program.into(),
+        })
+    }
+}
+
+impl Start {
+    /// Starts `members` members below `folder`.
+    pub async fn start(
+        &self,
+        folder: &Path,
+        members: u16,
+        extra: &[String],
+        environment: &[(String, String)],
+    ) -> Result<Server> {
+        let cluster = Loopback::stores(
+            &self.program,
+            folder,
+            &self.name,
+            members,
+            extra,
+            environment,
+        )?;
+        let members = || cluster.members.iter();
+        let server = Server {
+            name: self.name.clone(),
+            urls: members().map(|one| one.address.clone()).collect(),
+            pids: members().map(|one| one.process.pid()).collect(),
+            cluster,
+        };
+        for url in &server.urls {
+            let ready = Client::wait_ready(url, START_LIMIT).await;
+            ready.with_context(|| format!("{}: see its log in {}", self.name, folder.display()))?;
+        }
+        Ok(server)
+    }
+}
+
+impl Server {
+    /// Lists a member of that role first: a lone client's write takes a longer way through a follower, and servers are
+    /// compared over the same one.
+    pub async fn begin_at(&mut self, role: Role) -> Result<()> {
+        for number in 0..self.urls.len() {
+            let client = Client::connect(&self.urls[number]).await?;
+            if says_it_leads(&client.status().await?) == (role == Role::Leader) {
+                self.urls.rotate_left(number);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `count` connections, spread over the members.
+    pub async fn connect(&self, count: usize) -> Result<Vec<Client>> {
+        if self.urls.is_empty() {
+            bail!("{} has no URL", self.name);
+        }
+        let mut clients = Vec::new();
+        for number in 0..count {
+            clients.push(Client::connect(&self.urls[number % self.urls.len()]).await?);
+        }
+        Ok(clients)
+    }
+
+    /// Likewise, for the load.
+    pub async fn wires(&self, count: usize) -> Result<Vec<Wire>> {
+        let mut wires = Vec::new();
+        for number in 0..count {
+            let url = &self.urls[number % self.urls.len()];
+            let address = url.strip_prefix("http://");
+            let address =
+                address.with_context(|| format!("{url}: only http:// can be measured"))?;
+            wires.push(Wire::connect(address.trim_end_matches('/')).await?);
+        }
+        Ok(wires)
+    }
+
+    /// Ends the members that were started here.
+    pub async fn stop(self) -> Result<()> {
+        self.cluster.stop().await
+    }
+
+    /// Bytes that the members' directories take on disk.
+    pub fn disk(&self) -> u64 {
+        let members = self.cluster.members.iter();
+        members.map(|member| disk(&member.data_dir)).sum()
+    }
+}
+
+fn disk(path: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    let Ok(found) = std::fs::symlink_metadata(path) else {
+        // Files come and go meanwhile.
+        return 0;
+    };
+    if !found.is_dir() {
+        return found.blocks() * 512;
+    }
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    entries.map(|entry| disk(&entry.path())).sum()
+}

@@ -1,0 +1,265 @@
+//! A cluster of real processes in a directory of its own, on ports of its own.
+//!
+//! One with a node uses the address of the test's sandbox; a control plane without a node uses loopback.
+
+#[cfg(feature = "kube")]
+mod clients;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use testbed_core::free_port;
+
+use crate::command::run;
+use crate::files::{binary, provide_images};
+use crate::flags::NO_DISK_EVICTION;
+use crate::kubectl::{Kubectl, kubectls};
+use crate::machine::clean_data;
+use crate::process::{Process, SHOWN_LINES, tail};
+use crate::sandbox::ensure_root_in_sandbox;
+use crate::wait::eventually;
+
+/// How long a first start may take on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A control plane on loopback that runs no pods.
+const WITHOUT_NODE: [&str; 3] = [
+    "--disable-agent",
+    "--advertise-address=127.0.0.1",
+    "--bind-address=127.0.0.1",
+];
+
+/// One server, stopped and cleaned when dropped.
+pub struct Cluster {
+    directory: tempfile::TempDir,
+    pub arguments: Vec<String>,
+    port: u16,
+    with_node: bool,
+    /// The system's limit for the server; that of the tests without it.
+    open_files: Option<u32>,
+    /// Folders that come first on the server's `PATH`.
+    programs: Vec<PathBuf>,
+    server: Option<Process>,
+}
+
+impl Cluster {
+    /// A control plane without a node.
+    pub fn control_plane() -> Result<Self> {
+        Self::control_plane_and(&[])
+    }
+
+    /// The same with further flags.
+    pub fn control_plane_and(flags: &[&str]) -> Result<Self> {
+        Self::start(&[&WITHOUT_NODE, flags].concat(), false)
+    }
+
+    /// A control plane that may open so many files and no more.
+    pub fn with_open_files(limit: u32) -> Result<Self> {
+        let mut cluster = Self::control_plane()?;
+        cluster.stop()?;
+        cluster.open_files = Some(limit);
+        cluster.spawn()?;
+        cluster.wait_ready()?;
+        Ok(cluster)
+    }
+
+    /// A control plane and a node that runs real containers; needs root.
+    pub fn with_node() -> Result<Self> {
+        Self::with_node_and(&[])
+    }
+
+    /// The same with further flags.
+    pub fn with_node_and(flags: &[&str]) -> Result<Self> {
+        Self::with_node_and_programs(&[], flags)
+    }
+
+    /// A control plane that finds the programs in these folders.
+    pub fn control_plane_with_programs(programs: &[PathBuf]) -> Result<Self> {
+        Self::start_with(tempfile::tempdir()?, &WITHOUT_NODE, false, programs)
+    }
+
+    /// A master with a node, and with folders whose programs the node prefers to the machine's.
+    pub fn with_node_and_programs(programs: &[PathBuf], flags: &[&str]) -> Result<Self> {
+        ensure_root_in_sandbox()?;
+        let flags = [&["--healthz-port=0", NO_DISK_EVICTION], flags].concat();
+        Self::start_with(tempfile::tempdir()?, &flags, true, programs)
+    }
+
+    /// A control plane on the data directory in an archive (`.tar.xz`, with one folder at its top).
+    pub fn from_archive(archive: &Path) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let unpacked = Command::new("tar")
+            .args(["xJf".as_ref(), archive.as_os_str()])
+            .args([
+                "--strip-components=1".as_ref(),
+                "-C".as_ref(),
+                directory.path().as_os_str(),
+            ])
+            .output()?;
+        let printed = String::from_utf8_lossy(&unpacked.stderr);
+        ensure!(
+            unpacked.status.success(),
+            "{}: {printed}",
+            archive.display()
+        );
+        Self::start_in(directory, &WITHOUT_NODE, false)
+    }
+
+    /// A control plane on a master's snapshot, with that master's token.
+    pub fn from_snapshot(snapshot: &Path, token: &str) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let mut restore = Command::new(binary()?);
+        restore.args(["snapshot", "restore"]).arg(snapshot);
+        let store = directory.path().join("server/store");
+        run(restore.arg("--data-dir").arg(store), "")?.ok()?;
+        let token = format!("--token={token}");
+        Self::start_in(directory, &[&WITHOUT_NODE[..], &[&token]].concat(), false)
+    }
+
+    fn start(flags: &[&str], with_node: bool) -> Result<Self> {
+        Self::start_in(tempfile::tempdir()?, flags, with_node)
+    }
+
+    fn start_in(directory: tempfile::TempDir, flags: &[&str], with_node: bool) -> Result<Self> {
+        Self::start_with(directory, flags, with_node, &[])
+    }
+
+    fn start_with(
+        directory: tempfile::TempDir,
+        flags: &[&str],
+        with_node: bool,
+        programs: &[PathBuf],
+    ) -> Result<Self> {
+        let port = free_port()?;
+        let mut arguments = vec![
+            "server".to_owned(),
+            format!("--data-dir={}", directory.path().display()),
+            format!("--https-port={port}"),
+            "--node-name=node-1".to_owned(),
+            // Several clusters run side by side, each of one master.
+            "--store-peer-port=0".to_owned(),
+            "--store-client-port=0".to_owned(),
+        ];
+        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        if with_node {
+            arguments.push(format!("--kubelet-port={}", free_port()?));
+            provide_images(directory.path())?;
+        }
+        let mut cluster = Self {
+            directory,
+            arguments,
+            port,
+            with_node,
+            open_files: None,
+            programs: programs.to_vec(),
+            server: None,
+        };
+        cluster.spawn()?;
+        cluster.wait_ready()?;
+        Ok(cluster)
+    }
+
+    /// Starts the server's process again; it must not be running.
+    pub fn spawn(&mut self) -> Result<()> {
+        let mut command = match self.open_files {
+            None => Command::new(binary()?),
+            Some(limit) => {
+                let mut limited = Command::new("prlimit");
+                limited
+                    .arg(format!("--nofile={limit}:{limit}"))
+                    .arg(binary()?);
+                limited
+            }
+        };
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let folders = self.programs.iter().cloned();
+        let path = std::env::join_paths(folders.chain(std::env::split_paths(&path)))?;
+        command.env("PATH", path);
+        self.server = Some(Process::start(command.args(&self.arguments), &self.log())?);
+        Ok(())
+    }
+
+    /// Waits until the API answers, and the node is Ready where there is one.
+    pub fn wait_ready(&mut self) -> Result<()> {
+        let log = self.log();
+        let kubeconfig = self.kubeconfig();
+        let check = if self.with_node {
+            "--check=node"
+        } else {
+            "--check=api"
+        };
+        let mut server = self.server.take().context("not started")?;
+        let response = eventually("cluster ready", START_TIMEOUT, || {
+            if let Some(status) = server.ended()? {
+                bail!("xebec ended with {status}");
+            }
+            let kubeconfig = format!("--kubeconfig={}", kubeconfig.display());
+            let status = Command::new(binary()?)
+                .args(["status", check, &kubeconfig])
+                .output()?;
+            ensure!(
+                status.status.success(),
+                "{}",
+                String::from_utf8_lossy(&status.stderr)
+            );
+            Ok(())
+        });
+        self.server = Some(server);
+        response.with_context(|| tail(&log, SHOWN_LINES))
+    }
+
+    /// kill -9.
+    pub fn kill(&mut self) -> Result<()> {
+        self.server.take().context("not running")?.kill()
+    }
+
+    /// SIGTERM, and waits for a clean end.
+    pub fn stop(&mut self) -> Result<()> {
+        self.server.take().context("not running")?.stop()
+    }
+
+    /// The server's process id.
+    pub fn pid(&self) -> Option<u32> {
+        self.server.as_ref().map(Process::pid)
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        self.directory.path()
+    }
+
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.data_dir().join("server/admin.kubeconfig")
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.data_dir().join("server.log")
+    }
+
+    /// The first kubectl of this machine.
+    pub fn kubectl(&self) -> Result<Kubectl> {
+        let program = kubectls()
+            .into_iter()
+            .next()
+            .context("no kubectl: run scripts/setup-tests.sh")?;
+        Ok(Kubectl::new(program, self.kubeconfig()))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if self.server.is_some()
+            && let Err(error) = self.stop()
+        {
+            eprintln!("stopping the cluster: {error:#}");
+        }
+        if self.with_node {
+            clean_data(self.data_dir());
+        }
+    }
+}

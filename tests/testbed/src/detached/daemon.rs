@@ -1,0 +1,139 @@
+//! A process that outlives the command which started it. A file says how it was started, and how to recognise it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+
+use crate::host::command_in;
+use crate::process::{spawn, tail};
+use crate::processes::ProcessId;
+use crate::wait::eventually;
+
+const EXTENSION: &str = "process";
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+/// Lines of a log that a failure shows.
+const SHOWN_LINES: usize = 15;
+
+/// How a process is started.
+#[derive(Serialize, Deserialize)]
+pub struct Launch {
+    /// None for the caller's network.
+    pub namespace: Option<PathBuf>,
+    pub program: PathBuf,
+    pub arguments: Vec<String>,
+    pub log: PathBuf,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    launch: Launch,
+    pid: i32,
+    /// Tells the process from a later one with the same id. None if it ended at once.
+    start_time: Option<u64>,
+}
+
+impl Record {
+    fn runs(&self) -> bool {
+        self.start_time.is_some() && ProcessId(self.pid).start_time() == self.start_time
+    }
+}
+
+/// The process of one name, which may not have been started yet.
+pub struct Daemon {
+    directory: PathBuf,
+    name: String,
+}
+
+impl Daemon {
+    pub fn new(directory: &Path, name: &str) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+
+    /// All that were ever started in the directory.
+    pub fn all(directory: &Path) -> Vec<Self> {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        let daemons = entries.filter_map(|entry| {
+            let file = entry.file_name().into_string().ok()?;
+            let (name, extension) = file.rsplit_once('.')?;
+            (extension == EXTENSION).then(|| Self::new(directory, name))
+        });
+        daemons.collect()
+    }
+
+    fn file(&self, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}.{extension}", self.name))
+    }
+
+    fn record(&self) -> Result<Record> {
+        let (name, directory) = (&self.name, self.directory.display());
+        let text = fs::read(self.file(EXTENSION));
+        let text = text.with_context(|| format!("{directory} has no process {name}"))?;
+        Ok(serde_json::from_slice(&text)?)
+    }
+
+    /// Whether it was ever started.
+    pub fn exists(&self) -> bool {
+        self.file(EXTENSION).exists()
+    }
+
+    pub fn runs(&self) -> bool {
+        self.record().is_ok_and(|record| record.runs())
+    }
+
+    /// The end of its log.
+    pub fn tail(&self) -> Result<String> {
+        Ok(tail(&self.record()?.launch.log, SHOWN_LINES))
+    }
+
+    /// Starts it in a session of its own. What `only_now` adds to the command is left out of later starts.
+    pub fn start(&self, launch: Launch, only_now: impl FnOnce(&mut Command)) -> Result<()> {
+        let mut command = command_in(launch.namespace.as_deref(), "setsid");
+        command.arg(&launch.program).args(&launch.arguments);
+        only_now(&mut command);
+        // Neither nsenter nor setsid forks here, so this is the program's id.
+        let pid = i32::try_from(spawn(&mut command, &launch.log)?.id())?;
+        let record = Record {
+            launch,
+            pid,
+            start_time: ProcessId(pid).start_time(),
+        };
+        fs::write(self.file(EXTENSION), serde_json::to_vec_pretty(&record)?)?;
+        Ok(fs::write(self.file("pid"), format!("{pid}\n"))?)
+    }
+
+    /// Starts it as before, unless it still runs.
+    pub fn start_again(&self) -> Result<()> {
+        let record = self.record()?;
+        if record.runs() {
+            return Ok(());
+        }
+        self.start(record.launch, |_| {})
+    }
+
+    /// Sends the signal, and waits until it has ended.
+    pub fn stop(&self, signal: Signal) -> Result<()> {
+        let record = self.record()?;
+        if record.runs() {
+            ProcessId(record.pid).signal(signal);
+        }
+        eventually(&format!("{} ends", self.name), STOP_TIMEOUT, || {
+            ensure!(!record.runs(), "process {} still runs", record.pid);
+            Ok(())
+        })
+    }
+
+    /// A log in another folder stays.
+    pub fn remove_files(&self) {
+        for extension in [EXTENSION, "pid", "log"] {
+            let _ = fs::remove_file(self.file(extension));
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The faults that a test can inject, and the mechanisms behind them, which chaos uses too.
+
+mod delay;
+mod disk;
+mod loss;
+mod preload;
+
+use std::time::Duration;
+
+pub use delay::{Delays, can_delay};
+pub use disk::{Disk, Resource};
+pub use loss::PacketLoss;
+pub use preload::{CLOCK_OFFSET, Preload, SLOW_FSYNC};
+
+/// A fault of one machine of a [`crate::Testbed`]. Faults of the network spare the test's own connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// No packet passes between the machine and the others.
+    Partition,
+    /// This share of the packets between the machine and the others is lost, in each direction.
+    Loss { percent: u64 },
+    /// The round trip between the machine and the others takes this long.
+    Delay(Duration),
+    /// Every fsync takes this much longer.
+    SlowDisk(Duration),
+    /// The disk of the data directory has no byte left.
+    FullDisk,
+    /// The time of day is wrong by this much.
+    ClockJump { seconds: i64 },
+    /// The process gets SIGSTOP.
+    Pause,
+    /// The process gets SIGKILL. Its containers keep running.
+    Kill,
+}

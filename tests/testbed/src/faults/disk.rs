@@ -1,0 +1,99 @@
+//! Small disks for the data of masters and nodes: they can run out of bytes or inodes, and lose power. They need root.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use testbed_core::fill_disk;
+
+use crate::command::output;
+
+/// Enough for the store or a node with its containers, and few enough to be used up in a moment.
+const INODES: u64 = 16_384;
+
+/// A resource that a disk can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resource {
+    Bytes,
+    Inodes,
+}
+
+/// The disk of a folder. It is mounted at `data` there, and its image, if it has one, is the file `disk`.
+pub struct Disk {
+    mount_point: PathBuf,
+    image: PathBuf,
+}
+
+impl Disk {
+    /// Mounts nothing yet, and nothing is unmounted when the value is dropped.
+    pub fn of(folder: &Path) -> Self {
+        Self {
+            mount_point: folder.join("data"),
+            image: folder.join("disk"),
+        }
+    }
+
+    pub fn mount_point(&self) -> &Path {
+        &self.mount_point
+    }
+
+    /// Mounts a new tmpfs.
+    pub fn mount_memory(&self, bytes: u64) -> Result<()> {
+        fs::create_dir_all(&self.mount_point)?;
+        let options = format!("size={bytes},nr_inodes={INODES}");
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &options, "tmpfs"]);
+        output(mount.arg(&self.mount_point)).map(drop)
+    }
+
+    /// Mounts a new ext4. It keeps no blocks back for root, whom a node runs as.
+    pub fn mount_ext4(&self, bytes: u64) -> Result<()> {
+        fs::create_dir_all(&self.mount_point)?;
+        File::create(&self.image)?.set_len(bytes)?;
+        let mut make = Command::new("mkfs.ext4");
+        make.args(["-q", "-m0", &format!("-N{INODES}")]);
+        output(make.arg(&self.image))?;
+        self.mount_image()
+    }
+
+    fn mount_image(&self) -> Result<()> {
+        let mut mount = Command::new("mount");
+        output(mount.arg("-oloop").args([&self.image, &self.mount_point])).map(drop)
+    }
+
+    /// Unmounts lazily, with all that is mounted below: processes may still be ending.
+    pub fn unmount(&self) -> Result<()> {
+        output(Command::new("umount").arg("-l").arg(&self.mount_point)).map(drop)
+    }
+
+    /// From now on nothing reaches the ext4 disk, not even the file system's journal.
+    pub fn cut_power(&self) -> Result<()> {
+        let mut shutdown = Command::new("xfs_io");
+        shutdown.args(["-x", "-c", "shutdown"]);
+        output(shutdown.arg(&self.mount_point)).map(drop)
+    }
+
+    /// Mounts what a cut has left. It is a copy, since the former file system may not be released yet.
+    pub fn restore_power(&self) -> Result<()> {
+        let copy = self.image.with_extension("cut");
+        let mut cp = Command::new("cp");
+        output(cp.arg("--sparse=always").args([&self.image, &copy]))?;
+        self.unmount()?;
+        fs::rename(copy, &self.image)?;
+        self.mount_image()
+    }
+
+    /// Takes all that is free now. A disk that another fault has filled stays as it is.
+    pub fn fill(&self, resource: Resource) {
+        let _ = match resource {
+            Resource::Bytes => fill_disk::bytes(&self.mount_point),
+            Resource::Inodes => fill_disk::inodes(&self.mount_point),
+        };
+    }
+
+    /// Gives back what [`Disk::fill`] took, and returns whether there was something.
+    pub fn empty(&self) -> bool {
+        fill_disk::undo(&self.mount_point).is_ok()
+    }
+}

@@ -1,0 +1,81 @@
+//! Slow disks and wrong clocks: libraries in a process's `LD_PRELOAD` obey two files, which may change while it runs.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+
+/// The library of the package `slow-fsync`.
+pub const SLOW_FSYNC: &str = "libslow_fsync.so";
+/// The library of the package `clock-offset`.
+pub const CLOCK_OFFSET: &str = "libclock_offset.so";
+
+/// The files in a folder that control the libraries.
+pub struct Preload {
+    delay_file: PathBuf,
+    clock_file: PathBuf,
+}
+
+impl Preload {
+    /// The folder must exist before any other call, and its path must be absolute.
+    pub fn of(folder: &Path) -> Self {
+        Self {
+            delay_file: folder.join("fsync-delay"),
+            clock_file: folder.join("clock-offset"),
+        }
+    }
+
+    /// Returns the variables that make a process load these libraries, which begin without a fault.
+    pub fn environment(
+        &self,
+        slow_fsync: Option<&Path>,
+        clock_offset: Option<&Path>,
+    ) -> Result<Vec<(String, String)>> {
+        let text = |path: &Path| path.display().to_string();
+        let (mut libraries, mut environment) = (Vec::new(), Vec::new());
+        if let Some(library) = slow_fsync {
+            self.set_fsync_delay(Duration::ZERO)?;
+            libraries.push(text(library));
+            environment.push(("SLOW_FSYNC_FILE".to_owned(), text(&self.delay_file)));
+        }
+        if let Some(library) = clock_offset {
+            self.set_clock(0)?;
+            libraries.push(text(library));
+            environment.push(("CLOCK_OFFSET_FILE".to_owned(), text(&self.clock_file)));
+        }
+        if !libraries.is_empty() {
+            environment.push(("LD_PRELOAD".to_owned(), libraries.join(":")));
+        }
+        Ok(environment)
+    }
+
+    /// Delays every fsync by this much.
+    pub fn set_fsync_delay(&self, delay: Duration) -> Result<()> {
+        // The file is replaced as a whole, so that the library never reads half a number.
+        let new = self.delay_file.with_extension("new");
+        fs::write(&new, delay.as_millis().to_string())?;
+        Ok(fs::rename(new, &self.delay_file)?)
+    }
+
+    /// Makes the time of day wrong by this much.
+    pub fn set_clock(&self, seconds: i64) -> Result<()> {
+        // The file is written in place, since the process has mapped it.
+        let mut options = File::options();
+        options.create(true).truncate(false).write(true);
+        let file = options.open(&self.clock_file)?;
+        Ok(file.write_all_at(&(seconds * 1_000_000_000).to_ne_bytes(), 0)?)
+    }
+
+    /// Ends both faults.
+    pub fn reset(&self) -> Result<()> {
+        if self.delay_file.exists() {
+            self.set_fsync_delay(Duration::ZERO)?;
+        }
+        if self.clock_file.exists() {
+            self.set_clock(0)?;
+        }
+        Ok(())
+    }
+}

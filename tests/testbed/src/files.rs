@@ -1,0 +1,118 @@
+//! Where the files are that tests need: those of the clone, of the build, and of the test setup.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::command::output;
+use crate::sandbox::ensure_host_is_safe;
+
+/// The root of the clone that cargo runs this in, or else that it was built in. Clones may share a target directory.
+pub fn repository() -> PathBuf {
+    let manifest = std::env::var_os("CARGO_MANIFEST_DIR");
+    let manifest = PathBuf::from(manifest.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into()));
+    let mut folders = manifest.ancestors();
+    let root = folders.find(|folder| folder.join("Cargo.lock").is_file());
+    root.unwrap_or(&manifest).to_owned()
+}
+
+/// One of the files in `scripts/`.
+pub fn script(name: &str) -> PathBuf {
+    repository().join("scripts").join(name)
+}
+
+/// The place of a file that is built with the same profile as this program or test. It may be missing.
+pub fn beside(name: &str) -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let mut folders = own.ancestors().skip(1);
+    // A test is in target/PROFILE/deps.
+    let folder = folders.find(|folder| !folder.ends_with("deps"));
+    Ok(folder.context("a program is in a folder")?.join(name))
+}
+
+/// As [`beside`], but a missing file is an error.
+pub fn built(name: &str) -> Result<PathBuf> {
+    let file = beside(name)?;
+    ensure!(
+        file.is_file(),
+        "{} is not built: cargo build --workspace --lib --bins",
+        file.display()
+    );
+    Ok(file)
+}
+
+/// The `xebec` that was built beside this test. Root gets it only in a sandbox.
+pub fn binary() -> Result<PathBuf> {
+    ensure_host_is_safe()?;
+    built("xebec")
+}
+
+/// The archive of the example's images, built once per target directory.
+pub fn example_images() -> Result<PathBuf> {
+    let binary = binary()?;
+    let archive = binary
+        .ancestors()
+        .nth(2)
+        .context("target/PROFILE/xebec")?
+        .join("xebec-example.tar");
+    if !archive.is_file() {
+        output(Command::new(script("build-example-image.sh")).arg(&archive))?;
+    }
+    Ok(archive)
+}
+
+/// Puts the example's images where an agent with this data directory imports them.
+pub fn provide_images(data_dir: &Path) -> Result<()> {
+    let images = data_dir.join("agent/images");
+    std::fs::create_dir_all(&images)?;
+    std::fs::copy(example_images()?, images.join("example.tar"))?;
+    Ok(())
+}
+
+/// Where the test setup has put what it gets from conda-forge: `bin/helm`, `bin/prometheus`, `bin/postgres` and their like.
+/// None where it could not.
+pub fn from_conda() -> Option<PathBuf> {
+    let folder = cache()?.join("conda");
+    folder.join("bin/helm").is_file().then_some(folder)
+}
+
+/// The folder with Debian's containerd 1.7, for [`crate::Cluster::with_node_and_programs`].
+pub fn containerd_1_7() -> Result<PathBuf> {
+    let folder = cache().map(|cache| cache.join("containerd-1.7/bin"));
+    let folder = folder.filter(|folder| folder.join("containerd").is_file());
+    folder.context("no containerd 1.7: run scripts/setup-tests.sh")
+}
+
+/// Where the test setup keeps what it has installed.
+pub fn cache() -> Option<PathBuf> {
+    let cache = std::env::var_os("XDG_CACHE_HOME")
+        .map(PathBuf::from)
+        .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")));
+    Some(cache?.join("xebec"))
+}
+
+/// Where Python finds some installed clients: `etcd3`, `patroni` or `kopf`.
+pub fn python_clients(name: &str) -> Result<PathBuf> {
+    let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
+    let path = cache.join("python").join(name);
+    ensure!(
+        path.join(".installed").is_file(),
+        "{} is missing: run scripts/setup-tests.sh",
+        path.display()
+    );
+    Ok(path)
+}
+
+/// A command that runs a Python script of the clone. It can import `testbed`, and the named [`python_clients`].
+pub fn python(script: &str, clients: Option<&str>) -> Result<Command> {
+    let mut folders = vec![repository().join("tests/testbed")];
+    folders.extend(clients.map(python_clients).transpose()?);
+    let mut python = Command::new("python3");
+    python
+        .arg(repository().join(script))
+        .env("PYTHONPATH", std::env::join_paths(folders)?)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("TESTBED", built("testbed")?);
+    Ok(python)
+}

@@ -1,0 +1,56 @@
+//! The command lines that every cluster's masters, agents and members of the store begin with.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+/// Lets a node run pods however full the machine's disk is, which is not what tests check.
+pub const NO_DISK_EVICTION: &str = "--eviction-hard=memory.available<100Mi";
+
+/// The URL of the API at a master that has a host of its own.
+pub fn api_url(master: Ipv4Addr) -> String {
+    format!("https://{master}:6443")
+}
+
+/// `server`, with its flags.
+pub fn master(name: &str, data_dir: &Path, address: Ipv4Addr) -> Vec<String> {
+    vec![
+        "server".to_owned(),
+        format!("--data-dir={}", data_dir.display()),
+        format!("--node-name={name}"),
+        format!("--advertise-address={address}"),
+    ]
+}
+
+/// `agent`, with its flags except for the token.
+pub fn agent(name: &str, data_dir: &Path, address: Ipv4Addr, master: Ipv4Addr) -> Vec<String> {
+    vec![
+        "agent".to_owned(),
+        format!("--data-dir={}", data_dir.display()),
+        format!("--node-name={name}"),
+        format!("--node-ip={address}"),
+        format!("--server={}", api_url(master)),
+    ]
+}
+
+/// The flags of etcd and `xebec store` for a member's data and clients.
+pub fn store(data_dir: &Path, client_url: &str) -> Vec<String> {
+    vec![
+        format!("--data-dir={}", data_dir.display()),
+        format!("--listen-client-urls={client_url}"),
+        format!("--advertise-client-urls={client_url}"),
+    ]
+}
+
+/// The flags of etcd and `xebec store` for a member's peers.
+pub fn store_peer(url: &str) -> [String; 2] {
+    [
+        format!("--listen-peer-urls={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+    ]
+}
+
+/// Whether a program needs the subcommand `store` before etcd's flags.
+pub fn is_xebec(program: &Path) -> bool {
+    let file = program.file_name();
+    file.is_some_and(|file| file.to_string_lossy().starts_with("xebec"))
+}

@@ -1,0 +1,241 @@
+//! Hosts with a server or an agent that runs real containers, and what one asks of a cluster of them. Needs root.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::command::run;
+use crate::faults::{CLOCK_OFFSET, Disk, Preload, SLOW_FSYNC};
+use crate::files::{binary, built, provide_images};
+use crate::flags::NO_DISK_EVICTION;
+use crate::host::Host;
+use crate::kubectl::{Kubectl, kubectls};
+use crate::plan::Planned;
+use crate::process::Process;
+use crate::wait::eventually;
+
+/// What a busy machine may take for one step.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The disk of a master that runs no pods is in memory.
+const MASTER_DISK_BYTES: u64 = 1 << 30;
+/// The disk of a node is an ext4, since containerd needs overlays.
+const NODE_DISK_BYTES: u64 = 2 << 30;
+
+/// A host with a process of ours and its data. Containers are cleared away when it is dropped.
+pub struct Machine {
+    pub process: Option<Process>,
+    /// What is started: another version of `xebec`, where a test says so.
+    pub program: PathBuf,
+    pub arguments: Vec<String>,
+    /// Further variables of the process.
+    pub environment: Vec<(String, String)>,
+    /// The directory itself, or a folder on the disk that is mounted in it.
+    data_dir: PathBuf,
+    directory: tempfile::TempDir,
+    pub host: Host,
+}
+
+impl Machine {
+    /// Starts `xebec server` or `xebec agent`, with a node of this name.
+    pub fn start(host: Host, role: &str, name: &str, flags: &[String]) -> Result<Self> {
+        Self::start_program(binary()?, host, role, name, flags)
+    }
+
+    /// As [`Machine::start`], with another version.
+    pub fn start_program(
+        program: PathBuf,
+        host: Host,
+        role: &str,
+        name: &str,
+        flags: &[String],
+    ) -> Result<Self> {
+        let mut machine = Self::prepare(program, host, role, name, flags)?;
+        machine.spawn()?;
+        Ok(machine)
+    }
+
+    /// As [`Machine::start_program`], but nothing runs until [`Machine::spawn`].
+    pub fn prepare(
+        program: PathBuf,
+        host: Host,
+        role: &str,
+        name: &str,
+        flags: &[String],
+    ) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        provide_images(directory.path())?;
+        let mut arguments = vec![
+            role.to_owned(),
+            format!("--data-dir={}", directory.path().display()),
+            format!("--node-name={name}"),
+            format!("--node-ip={}", host.address),
+            NO_DISK_EVICTION.to_owned(),
+        ];
+        arguments.extend(flags.iter().cloned());
+        Ok(Self {
+            process: None,
+            program,
+            arguments,
+            environment: Vec::new(),
+            data_dir: directory.path().to_owned(),
+            directory,
+            host,
+        })
+    }
+
+    /// A machine with a disk that can be full or slow, and a clock that can jump. It has no arguments yet.
+    pub(crate) fn for_faults(host: Host, planned: &Planned) -> Result<Self> {
+        let (directory, program) = (tempfile::tempdir()?, binary()?);
+        let (slow_fsync, clock_offset) = (built(SLOW_FSYNC)?, built(CLOCK_OFFSET)?);
+        let (disk, preload) = (Disk::of(directory.path()), Preload::of(directory.path()));
+        let machine = Self {
+            process: None,
+            program,
+            arguments: Vec::new(),
+            environment: preload.environment(Some(&slow_fsync), Some(&clock_offset))?,
+            data_dir: disk.mount_point().join(&planned.name),
+            directory,
+            host,
+        };
+        if planned.has_node {
+            disk.mount_ext4(NODE_DISK_BYTES)?;
+            provide_images(&machine.data_dir)?;
+        } else {
+            disk.mount_memory(MASTER_DISK_BYTES)?;
+        }
+        Ok(machine)
+    }
+
+    pub(crate) fn disk(&self) -> Disk {
+        Disk::of(self.directory.path())
+    }
+
+    pub(crate) fn preload(&self) -> Preload {
+        Preload::of(self.directory.path())
+    }
+
+    pub fn spawn(&mut self) -> Result<()> {
+        let log = self.log();
+        let mut command = self.host.command(&self.program);
+        command.envs(self.environment.iter().cloned());
+        self.process = Some(Process::start(command.args(&self.arguments), &log)?);
+        Ok(())
+    }
+
+    /// kill -9.
+    pub fn kill(&mut self) -> Result<()> {
+        self.process.take().context("not running")?.kill()
+    }
+
+    /// The whole machine ends as if it had lost power, except that unsynced writes survive, and starts again.
+    pub fn restart(&mut self) -> Result<()> {
+        self.kill()?;
+        halt(self.host.command(binary()?), &self.data_dir, &[])?;
+        self.spawn()
+    }
+
+    /// Goes on with another version, as an upgrade does it.
+    pub fn upgrade(&mut self, program: PathBuf) -> Result<()> {
+        self.process.take().context("not running")?.stop()?;
+        self.program = program;
+        self.spawn()
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// The output of all its starts.
+    pub fn log(&self) -> PathBuf {
+        self.directory.path().join("log")
+    }
+
+    /// Lets the node import an archive of images.
+    pub fn provide_image(&self, archive: &Path) -> Result<()> {
+        ensure!(archive.is_file(), "{} is missing", archive.display());
+        let name = archive.file_name().context("a file has a name")?;
+        let link = self.data_dir().join("agent/images").join(name);
+        Ok(std::os::unix::fs::symlink(archive.canonicalize()?, link)?)
+    }
+
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.data_dir.join("server/admin.kubeconfig")
+    }
+
+    /// The newest kubectl with this master's kubeconfig, as soon as the master has written that.
+    pub fn kubectl(&mut self) -> Result<Kubectl> {
+        let kubeconfig = self.kubeconfig();
+        eventually("the admin kubeconfig is written", WAIT_TIMEOUT, || {
+            let process = self.process.as_mut().context("not running")?;
+            if let Some(status) = process.ended()? {
+                bail!("xebec ended with {status}: {}", process.tail());
+            }
+            ensure!(kubeconfig.is_file());
+            Ok(())
+        })?;
+        let program = kubectls().into_iter().next_back().context("no kubectl")?;
+        Ok(Kubectl::new(program, kubeconfig))
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Some(process) = self.process.take()
+            && let Err(error) = process.stop()
+        {
+            eprintln!("stopping: {error:#}");
+        }
+        // On its own host, so that the rules of others stay.
+        purge(|xebec| self.host.command(xebec), &self.data_dir);
+        if self.data_dir != self.directory.path()
+            && let Err(error) = self.disk().unmount()
+        {
+            eprintln!("unmounting: {error:#}");
+        }
+    }
+}
+
+/// Removes what an agent in the test's own network left behind: containers, mounts, networks.
+pub fn clean_data(data_dir: &Path) {
+    purge(Command::new, data_dir);
+}
+
+/// `command` runs a program where the agent ran.
+fn purge(command: impl FnOnce(PathBuf) -> Command, data_dir: &Path) {
+    let purged = binary().and_then(|xebec| halt(command(xebec), data_dir, &["--purge"]));
+    if let Err(error) = purged {
+        eprintln!("cleaning: {error:#}");
+    }
+}
+
+/// Runs `xebec halt`, which ends what an agent has left running and mounted.
+pub(crate) fn halt(mut xebec: Command, data_dir: &Path, flags: &[&str]) -> Result<()> {
+    xebec.args(["halt", "--data-dir"]).arg(data_dir);
+    run(xebec.args(flags), "")?.ok().map(drop)
+}
+
+/// `xebec token …` against the cluster.
+pub fn token(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
+    xebec(kubeconfig, &[&["token"], arguments].concat())
+}
+
+/// `xebec …` against the cluster.
+pub fn xebec(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new(binary()?);
+    command
+        .args(arguments)
+        .arg(format!("--kubeconfig={}", kubeconfig.display()));
+    run(&mut command, "")?.ok()
+}
+
+/// Waits until so many nodes are Ready.
+pub fn ready_nodes(kubectl: &Kubectl, wanted: usize) -> Result<()> {
+    eventually("the nodes are Ready", WAIT_TIMEOUT, || {
+        let nodes = kubectl.run("get nodes --no-headers")?;
+        let ready = nodes.lines().filter(|line| line.contains(" Ready "));
+        ensure!(ready.count() == wanted, "{nodes}");
+        Ok(())
+    })
+}

@@ -1,0 +1,211 @@
+//! A network of hosts on one machine: a bridge with network namespaces, which needs root, or addresses of loopback.
+
+use std::mem::ManuallyDrop;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use anyhow::{Context, Result};
+
+use crate::command::output;
+use crate::host::{Host, NAMESPACES};
+use crate::sandbox::ensure_root_in_sandbox;
+
+const LINKS: &str = "/sys/class/net";
+/// Without a MAC address of its own, a bridge changes it as hosts are plugged in.
+const BRIDGE_MAC: &str = "02:00:00:00:01:00";
+/// The bridge of [`Network::of_this_process`] is named by this and the process id.
+const PROCESS_BRIDGES: &str = "xc";
+/// Its addresses begin with these bytes, which hardly anything else on a test machine uses.
+const PROCESS_RANGE: [u8; 2] = [172, 30];
+
+/// Numbers the networks in this sandbox.
+static NETWORKS: AtomicU8 = AtomicU8::new(0);
+
+/// A /24 that hosts are plugged into. The caller has its first address. It is removed when dropped.
+pub struct Network {
+    /// None on loopback.
+    bridge: Option<String>,
+    prefix: [u8; 3],
+}
+
+impl Network {
+    /// A network for a test, which must run as root in a sandbox.
+    pub fn new() -> Result<Self> {
+        ensure_root_in_sandbox()?;
+        let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
+        Self::create(&format!("xt{number}n"), [172, 31, number])
+    }
+
+    /// A network that needs no sandbox, because no other process has its name or its addresses.
+    /// It first removes the networks that killed processes have left.
+    pub fn of_this_process() -> Result<Self> {
+        remove_abandoned()?;
+        let third = free(&addresses_in_use()?, process_byte());
+        let third = third.context("172.30.0.0/16 is in use")?;
+        let [first, second] = PROCESS_RANGE;
+        let bridge = format!("{PROCESS_BRIDGES}{}", std::process::id());
+        Self::create(&bridge, [first, second, third])
+    }
+
+    /// Addresses of loopback. Its hosts need no root, and have no links to cut.
+    pub fn loopback() -> Self {
+        Self {
+            bridge: None,
+            prefix: [127, 77, process_byte()],
+        }
+    }
+
+    /// The name of the bridge may have 11 bytes: its hosts' devices add four.
+    pub(crate) fn create(bridge: &str, prefix: [u8; 3]) -> Result<Self> {
+        ip(&format!(
+            "link add {bridge} address {BRIDGE_MAC} type bridge"
+        ))?;
+        let network = ManuallyDrop::into_inner(Self::existing(bridge, prefix));
+        ip(&format!("addr add {}/24 dev {bridge}", network.gateway()))?;
+        ip(&format!("link set {bridge} up"))?;
+        Ok(network)
+    }
+
+    /// A network that another process has created, and that stays.
+    pub(crate) fn existing(bridge: &str, prefix: [u8; 3]) -> ManuallyDrop<Self> {
+        let bridge = Some(bridge.to_owned());
+        ManuallyDrop::new(Self { bridge, prefix })
+    }
+
+    /// The name of the bridge; none on loopback.
+    pub fn bridge(&self) -> Option<&str> {
+        self.bridge.as_deref()
+    }
+
+    /// The address that ends with this number.
+    pub fn address(&self, last: u8) -> Ipv4Addr {
+        let [a, b, c] = self.prefix;
+        Ipv4Addr::new(a, b, c, last)
+    }
+
+    /// The caller's own address, and the default route of every host.
+    pub fn gateway(&self) -> Ipv4Addr {
+        self.address(1)
+    }
+
+    /// A new host whose address ends with this number.
+    pub fn host(&self, last: u8) -> Result<Host> {
+        let address = self.address(last);
+        let Some(bridge) = &self.bridge else {
+            return Ok(Host::local(address));
+        };
+        let name = format!("{bridge}-{last}");
+        ip(&format!("netns add {name}"))?;
+        let host = Host::in_namespace(&name, address);
+        // The kernel removes the devices of a former namespace of this name only later, or just now.
+        if has_link(&name) {
+            let _ = ip(&format!("link del {name}"));
+        }
+        ip(&format!(
+            "link add {name} type veth peer name eth0 netns {name}"
+        ))?;
+        ip(&format!("link set {name} master {bridge} up"))?;
+        host.ip("link set lo up")?;
+        host.ip(&format!("addr add {address}/24 dev eth0"))?;
+        host.ip("link set eth0 up")?;
+        host.ip(&format!("route add default via {}", self.gateway()))?;
+        Ok(host)
+    }
+
+    /// Gives the network and a host IPv6 too, with a default route. Returns the host's address.
+    pub fn enable_ipv6(&self, host: &Host) -> Result<Ipv6Addr> {
+        let bridge = self.bridge().context("loopback has no links")?;
+        let [_, _, link, last] = host.address.octets();
+        let prefix = format!("fd00:31:{link}:");
+        ip(&format!("addr replace {prefix}:1/64 dev {bridge} nodad"))?;
+        host.ip(&format!("addr add {prefix}:{last}/64 dev eth0 nodad"))?;
+        host.ip(&format!("-6 route add default via {prefix}:1"))?;
+        Ok(format!("{prefix}:{last}").parse()?)
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        if let Some(bridge) = &self.bridge
+            && let Err(error) = ip(&format!("link del {bridge}"))
+        {
+            eprintln!("removing the network: {error:#}");
+        }
+    }
+}
+
+/// Runs `ip` in the caller's network, and returns what it printed.
+pub(crate) fn ip(arguments: &str) -> Result<String> {
+    output(Command::new("ip").args(arguments.split(' ')))
+}
+
+pub(crate) fn has_link(name: &str) -> bool {
+    Path::new(LINKS).join(name).exists()
+}
+
+/// Removes the devices and namespaces whose names are chosen.
+pub(crate) fn remove_named(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
+    for (what, folder) in [("link", LINKS), ("netns", NAMESPACES)] {
+        // The folder is missing if no namespace was ever made.
+        for entry in std::fs::read_dir(folder).into_iter().flatten() {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            // Another process may remove it in the same moment.
+            if is_chosen(&name)
+                && let Err(error) = ip(&format!("{what} del {name}"))
+                && entry.path().exists()
+            {
+                eprintln!("removing {name}: {error:#}");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the networks whose process is gone. With the same addresses on two bridges, calls would go to the wrong hosts.
+fn remove_abandoned() -> Result<()> {
+    let owner = |name: &str| -> Option<u32> {
+        let process = name.strip_prefix(PROCESS_BRIDGES)?.split('-').next()?;
+        process.parse().ok()
+    };
+    remove_named(|name| owner(name).is_some_and(|id| !Path::new(&format!("/proc/{id}")).exists()))
+}
+
+/// Spreads the processes that run side by side over the third byte of an address.
+fn process_byte() -> u8 {
+    (std::process::id() % 200) as u8
+}
+
+/// The third byte of a /24 of [`PROCESS_RANGE`] in which this machine has no address, from `start` on.
+fn free(addresses: &[Ipv4Addr], start: u8) -> Option<u8> {
+    let [first, second] = PROCESS_RANGE;
+    let mut candidates = (0..=u8::MAX).map(|step| start.wrapping_add(step));
+    candidates.find(|third| {
+        let mut taken = addresses.iter().map(Ipv4Addr::octets);
+        !taken.any(|[a, b, c, _]| [a, b, c] == [first, second, *third])
+    })
+}
+
+fn addresses_in_use() -> Result<Vec<Ipv4Addr>> {
+    let all = nix::ifaddrs::getifaddrs().context("this machine's addresses")?;
+    Ok(all
+        .filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip()))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_of_another_network_are_not_used_again() {
+        let at = |third| Ipv4Addr::new(172, 30, third, 1);
+        assert_eq!(free(&[], 85), Some(85));
+        assert_eq!(free(&[at(85), at(86), at(88)], 85), Some(87));
+        assert_eq!(free(&[at(255)], 255), Some(0));
+        let all: Vec<Ipv4Addr> = (0..=255).map(at).collect();
+        assert_eq!(free(&all, 3), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! A child process with its log in a file. Tests wait for it by blocking, and chaos and benchmarks while other tasks go on.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::wait::eventually;
+
+/// How long a process may take to end on SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a task looks whether a process has ended. Measurements of failovers include up to this much.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Lines of a log that a failed test shows.
+pub(crate) const SHOWN_LINES: usize = 200;
+
+/// A running process. It is killed when dropped.
+pub struct Process {
+    child: Child,
+    /// Once it is reaped, another process may have its id.
+    is_reaped: bool,
+    log: PathBuf,
+    is_quiet: bool,
+}
+
+impl Process {
+    /// Starts the command, and appends its output to `log`. When it is dropped, the log is printed and checked for debug text.
+    pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
+        Ok(Self {
+            child: spawn(command, log)?,
+            is_reaped: false,
+            log: log.to_owned(),
+            is_quiet: false,
+        })
+    }
+
+    /// As [`Process::start`], for a caller that is no test: the log is neither printed nor checked.
+    pub fn start_quietly(command: &mut Command, log: &Path) -> Result<Self> {
+        let mut process = Self::start(command, log)?;
+        process.is_quiet = true;
+        Ok(process)
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// The end of its log.
+    pub fn tail(&self) -> String {
+        tail(&self.log, SHOWN_LINES)
+    }
+
+    /// How it has ended, if it has.
+    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+        let status = self.child.try_wait()?;
+        self.is_reaped = status.is_some();
+        Ok(status)
+    }
+
+    /// Sends a signal, unless the process is known to have ended.
+    pub fn send(&self, signal: Signal) -> Result<()> {
+        if self.is_reaped {
+            return Ok(());
+        }
+        let pid = Pid::from_raw(self.pid().try_into()?);
+        kill(pid, signal).with_context(|| format!("sending {signal} to {pid}"))
+    }
+
+    /// Sends a signal by its name: `STOP`, `CONT`, `TERM`. Fails if the process is known to have ended.
+    pub fn signal(&self, name: &str) -> Result<()> {
+        ensure!(!self.is_reaped, "it has ended: {}", self.tail());
+        self.send(format!("SIG{name}").parse()?)
+    }
+
+    /// kill -9.
+    pub fn kill(mut self) -> Result<()> {
+        self.child.kill()?;
+        self.child.wait()?;
+        Ok(())
+    }
+
+    /// SIGTERM, and waits for a clean end.
+    pub fn stop(mut self) -> Result<()> {
+        self.signal("TERM")?;
+        let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || {
+            self.ended()?.context("still running")
+        })?;
+        ensure!(status.success(), "it ended with {status}: {}", self.tail());
+        Ok(())
+    }
+
+    /// Waits until it ends by itself, while other tasks go on.
+    pub async fn wait_async(&mut self) -> Result<()> {
+        while self.ended()?.is_none() {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// kill -9, while other tasks go on.
+    pub async fn kill_async(mut self) -> Result<()> {
+        self.send(Signal::SIGKILL)?;
+        self.wait_async().await
+    }
+
+    /// Ends it as a service manager does: SIGTERM, and SIGKILL after `timeout`. Its exit status does not matter.
+    pub async fn stop_async(mut self, timeout: Duration) -> Result<()> {
+        self.send(Signal::SIGTERM)?;
+        match tokio::time::timeout(timeout, self.wait_async()).await {
+            Ok(ended) => ended,
+            Err(_) => self.kill_async().await,
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if !self.is_quiet {
+            // The runner shows what tests print only for those that failed.
+            eprintln!("--- {} ends with ---\n{}", self.log.display(), self.tail());
+            crate::debug_text::check_log(&self.log);
+        }
+    }
+}
+
+/// Starts the command without input, and appends its output to `log`.
+pub(crate) fn spawn(command: &mut Command, log: &Path) -> Result<Child> {
+    let file = File::options().create(true).append(true).open(log);
+    let file = file.with_context(|| format!("cannot open {}", log.display()))?;
+    command
+        .stdin(Stdio::null())
+        .stdout(file.try_clone()?)
+        .stderr(file)
+        .spawn()
+        .with_context(|| format!("cannot start {command:?}"))
+}
+
+/// The last lines of a log; nothing if it cannot be read.
+pub fn tail(log: &Path, count: usize) -> String {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(count)..].join("\n")
+}

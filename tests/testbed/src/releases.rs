@@ -1,0 +1,31 @@
+//! The binaries of earlier releases, which are outside data.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::Result;
+use testbed_core::skip;
+
+use crate::command::run;
+
+/// The commits of all releases, oldest first.
+pub const RELEASES: [&str; 4] = ["3386ab4", "e5104f9", "118910e", "6a710e88"];
+
+/// The binary of the last release, from which a running cluster is upgraded.
+pub fn released(directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
+    released_at(RELEASES[RELEASES.len() - 1], directory)
+}
+
+/// The binary of one of [`RELEASES`], unpacked; none, and the test counts as skipped, without the outside data.
+pub fn released_at(commit: &str, directory: &tempfile::TempDir) -> Result<Option<PathBuf>> {
+    let Some(packed) = skip::outside_data(&format!("released/{commit}/xebec.xz")) else {
+        return Ok(None);
+    };
+    crate::debug_text::allow();
+    let program = directory.path().join("xebec");
+    let unpack = "xz -dc \"$1\" >\"$2\" && chmod +x \"$2\"";
+    let mut command = Command::new("sh");
+    command.args(["-c", unpack, "sh"]).arg(packed).arg(&program);
+    run(&mut command, "")?.ok()?;
+    Ok(Some(program))
+}

@@ -1,0 +1,80 @@
+//! Each fault of the testbed takes effect, and ends when it is healed.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use tests::{Fault, Plan, Testbed, eventually, output};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const LATE: Duration = Duration::from_millis(500);
+/// The index of the master that is harmed. Both masters vote, so every write needs it.
+const VICTIM: usize = 1;
+
+/// Connects from the other master to the victim, and returns the headers of the response.
+fn call(testbed: &Testbed) -> Result<String> {
+    let url = format!(
+        "https://{}:6443/livez",
+        testbed.machines[VICTIM].host.address
+    );
+    let mut curl = testbed.machines[0].host.command("curl");
+    output(curl.args(["-sSik", "--noproxy", "*", "--max-time", "5", &url]))
+}
+
+/// Writes through the victim, and returns when it says that the object was created.
+fn write(testbed: &mut Testbed) -> Result<jiff::Timestamp> {
+    let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
+    let create = "create --validate=false -f - -o jsonpath={.metadata.creationTimestamp}";
+    let kubectl = testbed.machines[VICTIM].kubectl()?;
+    Ok(kubectl.run_with(create, object)?.parse()?)
+}
+
+fn shows(testbed: &mut Testbed, fault: Fault) -> Result<bool> {
+    let start = Instant::now();
+    Ok(match fault {
+        Fault::Partition | Fault::Loss { .. } | Fault::Pause | Fault::Kill => {
+            call(testbed).is_err()
+        }
+        Fault::Delay(_) => call(testbed).map(|_| start.elapsed() >= LATE)?,
+        Fault::SlowDisk(_) => write(testbed).map(|_| start.elapsed() >= LATE)?,
+        Fault::FullDisk => {
+            let file = testbed.machines[VICTIM].data_dir().join("probe");
+            // Larger than the space that the store frees when its disk is full.
+            let written = std::fs::write(&file, vec![0; 256 << 20]);
+            let _ = std::fs::remove_file(file);
+            written.is_err()
+        }
+        Fault::ClockJump { seconds } => {
+            let ahead = write(testbed)?.as_second() - jiff::Timestamp::now().as_second();
+            ahead > seconds / 2
+        }
+    })
+}
+
+#[test]
+fn each_fault_takes_effect_and_is_healed() -> Result<()> {
+    let mut testbed = Testbed::start(&Plan::new(2, 1))?;
+    for fault in [
+        Fault::Partition,
+        Fault::Loss { percent: 100 },
+        Fault::Delay(LATE),
+        Fault::SlowDisk(LATE),
+        Fault::FullDisk,
+        Fault::ClockJump { seconds: 600 },
+        Fault::Pause,
+        Fault::Kill,
+    ] {
+        testbed.inject(VICTIM, fault)?;
+        let has_shown = eventually("the fault is checked", TIMEOUT, || {
+            shows(&mut testbed, fault)
+        });
+        ensure!(has_shown?, "{fault:?} has no effect");
+        testbed.heal()?;
+        eventually("the fault ends", TIMEOUT, || {
+            write(&mut testbed)?;
+            ensure!(!shows(&mut testbed, fault)?, "it still shows");
+            Ok(())
+        })
+        .with_context(|| format!("{fault:?}"))?;
+    }
+    Ok(())
+}
