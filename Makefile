@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build test test-long test-cargo-install lint setup kubectl images package root
+.PHONY: up down ha ha-down clean-data build testbed test test-long test-cargo-install lint setup kubectl images package root
 SHELL = /bin/bash
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
@@ -33,7 +33,7 @@ up: root build kubectl images
 down:
 	@scripts/down.sh
 
-ha: root build kubectl images
+ha: root build testbed kubectl images
 	@scripts/ha.sh
 
 ha-down:
@@ -51,6 +51,9 @@ kubectl: setup
 build: setup
 	@echo "==> Building xebec, profile $(PROFILE)"
 	@cargo build --profile $(PROFILE) --locked --bin xebec $(TARGETS_$(PROFILE))
+
+testbed: setup
+	@cargo build --profile $(PROFILE) --locked --bin testbed $(or $(TARGETS_$(PROFILE)),--package testbed)
 
 package: setup
 	@packaging/package.sh

@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Counts the instructions that two builds of xebec execute for common requests, and fails where the second needs more.
 
 Unlike CPU time, the count hardly depends on what else the machine does. It needs valgrind, and leaves out the kernel's work.
@@ -6,19 +6,20 @@ Unlike CPU time, the count hardly depends on what else the machine does. It need
 
 import argparse
 import base64
-import http.client
-import json
 import random
 import re
 import shutil
 import socket
-import ssl
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+
+from testbed import Api, within
 
 START_TIMEOUT_SECONDS = 600
 # The cheapest batch of each step counts, since periodic work falls into some of them.
@@ -32,25 +33,10 @@ PROTOBUF = "application/vnd.kubernetes.protobuf,application/json"
 class Client:
     """Sends the headers of client-go."""
 
-    def __init__(self, directory: Path, port: int) -> None:
-        kubeconfig = (directory / "server/admin.kubeconfig").read_text()
-        pem = {key: base64.b64decode(data) for key, data in re.findall(r"([a-z-]+)-data\W+([\w+/=]+)", kubeconfig)}
-        identity = directory / "admin.pem"
-        identity.write_bytes(pem["client-certificate"] + pem["client-key"])
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.load_verify_locations(cadata=pem["certificate-authority"].decode())
-        tls.load_cert_chain(identity)
-        self.connection = http.client.HTTPSConnection("127.0.0.1", port, context=tls)
+    def __init__(self, directory: Path) -> None:
+        headers = {"Accept": PROTOBUF, "Accept-Encoding": "gzip"}
+        self.call = Api(directory / "server/admin.kubeconfig", headers, "apply-patch+yaml", keep_alive=True).send
         self.call("GET", "/readyz")
-
-    def call(self, method: str, path: str, body: object = None) -> None:
-        media_type = "application/apply-patch+yaml" if method == "PATCH" else "application/json"
-        headers = {"Accept": PROTOBUF, "Accept-Encoding": "gzip", "Content-Type": media_type}
-        self.connection.request(method, path, json.dumps(body) if body else None, headers)
-        response = self.connection.getresponse()
-        text = response.read()
-        if response.status >= 300:
-            raise OSError(f"{method} {path}: {response.status} {text!r}")
 
     def apply(self, api_version: str, kind: str, name: str, spec: object) -> None:
         scope = "" if kind == "CustomResourceDefinition" else "namespaces/default/"
@@ -88,7 +74,7 @@ def apply_crd(client: Client, number: int) -> None:
 
 
 # Name, requests in a batch, and request. Each works on what the earlier ones left.
-STEPS: list[tuple[str, int, Callable[[Client, int], None]]] = [
+STEPS: list[tuple[str, int, Callable[[Client, int], object]]] = [
     ("create a ConfigMap", 50, lambda client, n: client.call("POST", f"{CORE}/configmaps", config_map(n, "a"))),
     ("update it", 50, lambda client, n: client.call("PUT", f"{CORE}/configmaps/c{n}", config_map(n, "b"))),
     ("get it", 100, lambda client, n: client.call("GET", f"{CORE}/configmaps/c{n % 200}")),
@@ -103,14 +89,11 @@ STEPS: list[tuple[str, int, Callable[[Client, int], None]]] = [
 ]
 
 
-def connect(server: subprocess.Popen[bytes], directory: Path, port: int) -> Client:
-    deadline = time.monotonic() + START_TIMEOUT_SECONDS
-    while server.poll() is None and time.monotonic() < deadline:
-        try:
-            return Client(directory, port)
-        except OSError:
-            time.sleep(1)
-    sys.exit(f"error: the server did not start:\n{(directory / 'log').read_text()}")
+def connect(server: subprocess.Popen[bytes], directory: Path) -> Client:
+    is_up = within(START_TIMEOUT_SECONDS, lambda: server.poll() is not None or Client(directory), 1, ignoring=[OSError])
+    if not is_up or server.poll() is not None:
+        sys.exit(f"error: the server did not start:\n{(directory / 'log').read_text()}")
+    return Client(directory)
 
 
 def wait_until_idle(pid: int) -> None:
@@ -139,7 +122,7 @@ def measure(program: Path, directory: Path) -> list[float]:
             subprocess.run(["vgdb", f"--pid={server.pid}", *words], check=True, capture_output=True)
 
         try:
-            client = connect(server, directory, port)
+            client = connect(server, directory)
             tell_valgrind("instrumentation", "on")
             counts: list[float] = []
             for _, size, request in STEPS:

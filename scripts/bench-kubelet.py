@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Measures the node agent beside the kubelet; see docs/development/benchmarks.md. As root:
 
     scripts/sandbox.sh scripts/bench-kubelet.py XEBEC [KUBELET] [--pods 110] [--rest 120]
@@ -7,33 +7,25 @@ One master without a node holds the pods, which are bound to their node from the
 same containerd, with the configuration, the CNI plugins and the images that the agent has left. Xebec's process is also the service proxy.
 """
 import argparse
-import glob
-import importlib
 import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
+from pathlib import Path
 
-sys.dont_write_bytecode = True
-proxy = importlib.import_module("bench-proxy")
-Api, MASTER, running, sh, wait = proxy.Api, proxy.MASTER, proxy.running, proxy.sh, proxy.wait
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/testbed"))
+
+from testbed import ADDRESS, Api, Testbed, show_kubelet_its_sysctls, wait
 
 PODS = "/api/v1/namespaces/default/pods"
 IMAGE = "xebec-example:1"
-KUBELET_SYSCTLS = {
-    "vm/overcommit_memory": 1, "vm/panic_on_oom": 0, "kernel/panic": 10, "kernel/panic_on_oops": 1,
-    "kernel/keys/root_maxkeys": 1000000, "kernel/keys/root_maxbytes": 25000000,
-}
 
 
 def get(kubeconfig, path):
-    connection = Api(kubeconfig).connection
-    connection.request("GET", path)
-    return connection.getresponse()
+    return Api(kubeconfig).request("GET", path)
 
 
 def is_ready(item):
@@ -43,7 +35,7 @@ def is_ready(item):
 
 def start_pods(kubeconfig, node, names):
     """Seconds from the first request until the API shows each pod Ready."""
-    events, api, begun = get(kubeconfig, f"{PODS}?watch=1&timeoutSeconds=1800"), Api(kubeconfig), time.monotonic()
+    events, api, begun = get(kubeconfig, f"{PODS}?watch=1&timeoutSeconds=1800"), Api(kubeconfig, keep_alive=True), time.monotonic()
     for name in names:
         container = {"name": "web", "image": IMAGE, "resources": {"requests": {"cpu": "1m", "memory": "4Mi"}}}
         api.send("POST", PODS, {"metadata": {"name": name}, "spec": {"nodeName": node, "containers": [container]}})
@@ -94,27 +86,24 @@ def measure(node, pid, kubeconfig, options):
     delete_pods(kubeconfig)
 
 
-def run_agent(options, folder, kubeconfig):
-    os.makedirs(f"{folder}/node/agent/images")
-    sh(f"'{os.path.dirname(os.path.abspath(__file__))}/build-example-image.sh' '{folder}/node/agent/images/example.tar'")
-    token = subprocess.check_output([options.xebec, "token", "create", "--kubeconfig", kubeconfig], text=True).strip()
-    command = [options.xebec, "agent", "--data-dir", f"{folder}/node", "--node-name", "xebec", "--node-ip", MASTER]
-    command += ["--server", f"https://{MASTER}:6443"]
-    try:
-        with running(command, f"{folder}/xebec.log", env={**os.environ, "XEBEC_TOKEN": token}) as process:
-            measure("xebec", process.pid, kubeconfig, options)
-            shutil.copytree(cni_directory(folder), f"{folder}/cni")
-    finally:
-        subprocess.run([options.xebec, "halt", "--data-dir", f"{folder}/node"], capture_output=True)
+def run_agent(options, testbed):
+    folder = testbed.directory
+    subprocess.run([Path(__file__).resolve().with_name("build-example-image.sh"), folder / "example.tar"], check=True)
+    testbed.up(options.xebec, f"--address={ADDRESS}", "--agents=1", f"--images={folder}/example.tar", "--agent-flag=--node-name=xebec")
+    measure("xebec", testbed.pid("agent-1"), testbed.kubeconfig(), options)
+    shutil.copytree(cni_directory(folder), f"{folder}/cni")
+    testbed.stop("agent-1", kill=True)
+    subprocess.run([options.xebec, "halt", "--data-dir", f"{folder}/agent-1"], capture_output=True)
 
 
 def cni_directory(folder):
-    return re.search(r'conf_dir = "(.*)"', open(f"{folder}/node/agent/containerd/config.toml").read())[1]
+    return re.search(r'conf_dir = "(.*)"', open(f"{folder}/agent-1/agent/containerd/config.toml").read())[1]
 
 
-def run_kubelet(options, folder, kubeconfig):
+def run_kubelet(options, testbed):
+    folder, kubeconfig = testbed.directory, testbed.kubeconfig()
     shutil.copytree(f"{folder}/cni", cni_directory(folder), dirs_exist_ok=True)
-    runtime = f"{folder}/node/agent/containerd"
+    runtime = f"{folder}/agent-1/agent/containerd"
     with open(f"{folder}/kubelet.json", "w") as file:
         # Upstream's defaults, but for what the sandbox cannot give: swap, cgroups and capabilities are the host's.
         json.dump({
@@ -123,28 +112,26 @@ def run_kubelet(options, folder, kubeconfig):
             "failSwapOn": False, "failCgroupV1": False, "oomScoreAdj": 0,
         }, file)
     command = [options.kubelet, "--config", f"{folder}/kubelet.json", "--kubeconfig", kubeconfig, "--hostname-override", "kubelet"]
-    command += ["--node-ip", MASTER, "--root-dir", f"{folder}/kubelet", "--cert-dir", f"{folder}/kubelet/pki"]
-    # The sandbox keeps the host's sysctls read-only, so the kubelet is shown files that have what it would write.
-    for name, value in KUBELET_SYSCTLS.items():
-        sh(f"file=$(mktemp); echo {value} >$file; mount -n --bind $file /proc/sys/{name}")
+    command += ["--node-ip", ADDRESS, "--root-dir", f"{folder}/kubelet", "--cert-dir", f"{folder}/kubelet/pki"]
+    show_kubelet_its_sysctls()
     # cAdvisor looks for containerd at its usual place.
-    sh(f"rm -f '{runtime}/containerd.sock'; mkdir -p /run/containerd; ln -sf '{runtime}/containerd.sock' /run/containerd/")
-    with running(["containerd", "--config", f"{runtime}/config.toml"], f"{folder}/containerd.log"):
-        wait("containerd", lambda: os.path.exists(f"{runtime}/containerd.sock"))
-        with running(command, f"{folder}/kubelet.log") as process:
-            measure("kubelet", process.pid, kubeconfig, options)
+    link = f"rm -f '{runtime}/containerd.sock'; mkdir -p /run/containerd; ln -sf '{runtime}/containerd.sock' /run/containerd/"
+    subprocess.run(["sh", "-ec", link], check=True)
+    testbed.start("containerd", "containerd", "--config", f"{runtime}/config.toml")
+    wait("containerd", lambda: os.path.exists(f"{runtime}/containerd.sock"))
+    testbed.start("kubelet", *command)
+    measure("kubelet", testbed.pid("kubelet"), kubeconfig, options)
 
 
-def main(options, folder):
-    sh(f"ip address add {MASTER}/32 dev eth0")
-    kubeconfig = f"{folder}/master/server/admin.kubeconfig"
-    master = [options.xebec, "server", "--disable-agent", "--data-dir", f"{folder}/master", "--advertise-address", MASTER]
-    with running(master, f"{folder}/master.log"):
-        status = [options.xebec, "status", "--check", "api", "--kubeconfig", kubeconfig]
-        wait("the master", lambda: subprocess.run(status, capture_output=True).returncode == 0)
-        run_agent(options, folder, kubeconfig)
+def main(options):
+    testbed = Testbed()
+    try:
+        run_agent(options, testbed)
         if options.kubelet:
-            run_kubelet(options, folder, kubeconfig)
+            run_kubelet(options, testbed)
+    except BaseException:
+        testbed.print_logs()
+        raise
 
 
 if __name__ == "__main__":
@@ -153,13 +140,4 @@ if __name__ == "__main__":
     parser.add_argument("kubelet", nargs="?")
     parser.add_argument("--pods", type=int, default=110)
     parser.add_argument("--rest", type=int, default=120, help="seconds over which the CPU at rest is measured, after half as many to settle")
-    arguments = parser.parse_args()
-    if "XEBEC_SANDBOX" not in os.environ:
-        parser.error("run it as root in scripts/sandbox.sh: it changes the network and the cgroups")
-    # The sandbox removes it.
-    directory = tempfile.mkdtemp(prefix="bench-")
-    try:
-        main(arguments, directory)
-    except BaseException:
-        subprocess.run(["tail", "--lines=20", *glob.glob(f"{directory}/*.log")], stdout=sys.stderr)
-        raise
+    main(parser.parse_args())

@@ -50,12 +50,11 @@ run_part() {
         ;;
     soak)
         scripts/setup-tests.sh && cargo build --profile quick "${TEST_TARGETS[@]}" &&
-            scripts/build-example-image.sh "$CARGO_TARGET_DIR/xebec-example.tar" &&
             scripts/sandbox.sh python3 -B tests/soak/soak.py "$CARGO_TARGET_DIR/quick/xebec" --minutes "${SOAK_MINUTES:-30}" ${SOAK_LEAK:+--leak}
         ;;
     conformance)
         scripts/setup-tests.sh || return
-        [ -n "${XEBEC-}" ] || cargo build --profile quick "${TEST_TARGETS[@]}" || return
+        if [ -n "${XEBEC-}" ]; then make testbed PROFILE=quick; else cargo build --profile quick "${TEST_TARGETS[@]}"; fi || return
         PROFILE=quick tests/conformance/test.sh
         ;;
     platforms) tests/platforms/test.sh ;;

@@ -4,12 +4,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
-. scripts/ha-common.sh
-
-fail() {
-    echo "error: $*" >&2
-    exit 1
-}
+. scripts/common.sh
+. tests/testbed/testbed.sh
 
 require_root
 [[ -f ${E2E_TEST-} && -x $E2E_TEST ]] || fail "E2E_TEST must name the program e2e.test of Kubernetes 1.36"
@@ -21,37 +17,25 @@ archives=("${E2E_IMAGES-}"/*.tar)
 command -v skopeo >/dev/null || install_packages skopeo
 [ -n "${XEBEC_SANDBOX-}" ] || exec scripts/sandbox.sh tests/conformance/test.sh
 
-HA_DIR=$XEBEC_SANDBOX
-registry=$NETWORK.1:5000
+export TESTBED_DIR=$XEBEC_SANDBOX
+# The first address of the testbed's network is that of this script.
+registry=172.30.99.1:5000
 results=$CARGO_TARGET_DIR/conformance
 
 # The nodes pull from a mirror. Importing the archives would not do for specs with the pull policy Always.
 serve_images() {
     local archive image images
-    echo "{mirrors: {registry.k8s.io: {endpoint: ['http://$registry']}}}" >"$HA_DIR/mirrors.yaml"
-    echo "{version: 0.1, storage: {filesystem: {rootdirectory: $HA_DIR/registry}}, http: {addr: '$registry'}}" >"$HA_DIR/registry.yaml"
-    OTEL_TRACES_EXPORTER=none "$TOOLS/runtime/docker-registry" serve "$HA_DIR/registry.yaml" >"$HA_DIR/registry.log" 2>&1 &
-    echo $! >"$HA_DIR/registry.pid"
-    wait_for 60 "the registry" registry curl -fs "http://$registry/v2/"
+    echo "{mirrors: {registry.k8s.io: {endpoint: ['http://$registry']}}}" >"$TESTBED_DIR/mirrors.yaml"
+    echo "{version: 0.1, storage: {filesystem: {rootdirectory: $TESTBED_DIR/registry}}, http: {addr: ':5000'}}" >"$TESTBED_DIR/registry.yaml"
+    OTEL_TRACES_EXPORTER=none testbed start registry -- "$TOOLS/runtime/docker-registry" serve "$TESTBED_DIR/registry.yaml"
+    eventually curl -fsS http://127.0.0.1:5000/v2/
     for archive in "${archives[@]}"; do
         images=$(skopeo list-tags "docker-archive:$archive" | grep -o 'registry\.k8s\.io/[^"]*') ||
             fail "$archive has no image whose name begins with registry.k8s.io/"
         for image in $images; do
             echo "==> Pushing $image"
-            skopeo copy --quiet --dest-tls-verify=false "docker-archive:$archive:$image" "docker://$registry/${image#*/}"
+            skopeo copy --quiet --dest-tls-verify=false "docker-archive:$archive:$image" "docker://127.0.0.1:5000/${image#*/}"
         done
-    done
-}
-
-start_masters() {
-    local number join=()
-    for number in $MASTERS; do
-        plug_in "$number"
-        ln -s "$results/master-$number.log" "$HA_DIR/$number.log"
-        start "$number" server --node-name "master-$number" --advertise-address "$NETWORK.$number" \
-            --private-registry "$HA_DIR/mirrors.yaml" "${join[@]}"
-        wait_for 180 "master-$number" "$number" node_is_ready "master-$number"
-        join=(--join "https://$NETWORK.$number:6443" --token "$("$XEBEC" token create --role server --kubeconfig "$(kubeconfig "$number")")")
     done
 }
 
@@ -60,15 +44,16 @@ unset {http,https}_proxy {HTTP,HTTPS}_PROXY
 rm -rf "$results"
 mkdir -p "$results"
 trap 'echo "==> Logs and reports are in $results"' EXIT
-create_bridge
 serve_images
-start_masters
+testbed up --masters 3 --masters-run-pods --subnet 172.30.99.0 --program "$XEBEC" --logs "$results" \
+    --server-flag="--private-registry=$TESTBED_DIR/mirrors.yaml"
 
 # The last master joined as a follower: it forwards the suite's writes, and the controllers run elsewhere.
 # Ginkgo runs the specs marked [Serial] alone, after all others.
 "$ginkgo" --procs="${E2E_PROCESSES:-8}" --timeout=4h --no-color --silence-skips --fail-on-empty \
     --label-filter=Conformance --focus="${E2E_FOCUS:-.}" "$E2E_TEST" -- \
-    --provider=skeleton --kubeconfig="$(kubeconfig "${MASTERS##* }")" --report-dir="$results" --disable-log-dump 2>&1 | tee "$results/e2e.log"
-for number in $MASTERS; do
-    runs "$number" || fail "master-$number ended during the run"
+    --provider=skeleton --kubeconfig="$TESTBED_DIR/master-3/server/admin.kubeconfig" --report-dir="$results" --disable-log-dump 2>&1 |
+    tee "$results/e2e.log"
+for master in master-{1,2,3}; do
+    [ -e "/proc/$(cat "$TESTBED_DIR/$master.pid")/exe" ] || fail "$master ended during the run"
 done

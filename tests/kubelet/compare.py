@@ -18,6 +18,8 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "testbed"))
+
 from differences import EXPECTED, is_expected, no_longer_occurring
 from observe import Facts
 from scenarios import SCENARIOS

@@ -11,12 +11,15 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from cluster import ADDRESS, NAMESPACE, Cluster
+sys.path.append(str(Path(__file__).resolve().parents[1] / "testbed"))
+
+from cluster import NAMESPACE, Cluster
 from incidents import recovers
 from observe import Facts, leftovers, observe
 from pod import Pod
 from scenarios import SCENARIOS, Scenario
 from shapes import HTTP_PORT, shape
+from testbed import ADDRESS
 
 ROOT = Path(os.environ["XEBEC_SANDBOX"])
 

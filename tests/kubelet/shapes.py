@@ -3,7 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Any
 
-from cluster import ADDRESS, Json
+from cluster import Json
+from testbed import ADDRESS
 
 # Where the test answers HTTP probes and hooks. A server in the container would race with the first probe.
 HTTP_PORT = 8099

@@ -20,7 +20,7 @@ ExecStart=/usr/local/bin/k3s \\
 END
     put "$1/etc/rancher/k3s/config.yaml" <<END
 token: a-long-secret-from-the-vault-7f3a9c1e5b
-node-ip: $SUBNET.${1#m}
+node-ip: $SUBNET.1${1#m}
 kubelet-arg: [max-pods=250, eviction-hard=memory.available<10Mi]
 END
     echo "mirrors: {registry.test: {endpoint: ['$REGISTRY']}}" >"$1/etc/rancher/k3s/registries.yaml"
@@ -33,7 +33,7 @@ step "writing the files of k3s"
 prepare m1 server k3s pi
 prepare m2 agent k3s-agent small
 prepare m3 server k3s second
-echo "K3S_URL='https://$SUBNET.1:6443'" | tee m2/etc/systemd/system/k3s-agent.service.env >m3/etc/systemd/system/k3s.service.env
+echo "K3S_URL='https://$SUBNET.11:6443'" | tee m2/etc/systemd/system/k3s-agent.service.env >m3/etc/systemd/system/k3s.service.env
 server=m1/$k3s/server
 mkdir -p $server/{db,tls}
 for ca in server client request-header; do
@@ -63,7 +63,7 @@ eventually kubectl wait -n kube-system helmchart/old --for condition=Ready
 echo '{"apiVersion": "helm.cattle.io/v1", "kind": "HelmChartConfig", "metadata": {"name": "old", "namespace": "kube-system"},
     "spec": {"valuesContent": "name: upgraded"}}' >m1/var/lib/xebec/server/manifests/config.yaml
 eventually kubectl get configmap -n kube-system upgraded-2
-on m3 xebec migrate control-plane --apply --join "https://$SUBNET.1:6443" --token "$(on m1 xebec token create --role server)"
+on m3 xebec migrate control-plane --apply --join "https://$SUBNET.11:6443" --token "$(on m1 xebec token create --role server)"
 
 step "changing the nodes over"
 on m2 xebec migrate node --apply --token "$(on m1 xebec token create)" -- --max-pods 20

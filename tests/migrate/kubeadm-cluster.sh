@@ -4,7 +4,7 @@
 . "$(dirname "$0")/machines.sh"
 upstream=$TOOLS/kubernetes/bin
 version=$("$upstream/kubeadm" version -o short)
-routes=([1]="route add 10.244.1.0/24 via $SUBNET.2" [2]="route add 10.244.0.0/24 via $SUBNET.1")
+routes=([1]="route add 10.244.1.0/24 via $SUBNET.12" [2]="route add 10.244.0.0/24 via $SUBNET.11")
 
 push_images() {
     local name

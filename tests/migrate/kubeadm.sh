@@ -67,7 +67,7 @@ eventually is_served
 [ "$(identities)" = "$before" ]
 [[ $(kubectl get storageclass local) != *default* ]]
 prints '71 72' kubectl get nodes -o 'jsonpath={.items[*].status.capacity.pods}'
-prints robot kubectl --kubeconfig /dev/null --server "https://$SUBNET.1:6443" --tls-server-name api.example \
+prints robot kubectl --kubeconfig /dev/null --server "https://$SUBNET.11:6443" --tls-server-name api.example \
     --certificate-authority m1/etc/kubernetes/pki/ca.crt --token static-token auth whoami
 kubectl exec vip-m1 -- sleep 0
 eventually on m1 xebec status

@@ -1,10 +1,13 @@
 # shellcheck shell=bash
-# Machines that can reboot, and a registry for them. Machine N is named mN, has the address $SUBNET.N, and its root is the directory mN.
+# Machines that can reboot, and a registry for them. Machine N is named mN, has the address $SUBNET.1N, and its root is the directory mN.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 cd "${XEBEC_SANDBOX:?run tests/migrate/test.sh}"
+# shellcheck source=../testbed/testbed.sh
+. "$here/../testbed/testbed.sh"
+export TESTBED=$PROGRAMS/testbed TESTBED_DIR=$PWD WAIT_TIMEOUT=400 POLL_SECONDS=3
 SUBNET=198.18.7
-REGISTRY=http://$SUBNET.254:5000
+REGISTRY=http://$SUBNET.1:5000
 kubectls=("$TOOLS"/kubectl/kubectl-*)
 holders=()
 # By the number of a machine, a further command of `ip` for each boot.
@@ -15,14 +18,6 @@ kubectl() { "${kubectls[-1]}" "$@"; }
 
 on() { # on MACHINE COMMAND...
     nsenter --all --target "$(pgrep --parent "${holders[${1#m}]}")" env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin "${@:2}"
-}
-
-eventually() { # eventually COMMAND...
-    local end=$((SECONDS + 400))
-    until "$@" >attempt.log 2>&1; do
-        [ $SECONDS -lt $end ] || { echo "error: timed out: $*"; cat attempt.log; return 1; }
-        sleep 3
-    done
 }
 
 prints() { # prints TEXT COMMAND...: the command may fail
@@ -46,7 +41,7 @@ create_machine() { # create_machine MACHINE PROGRAM...
     done
     echo "$1" >"$1/etc/hostname"
     echo "127.0.0.1 localhost" >"$1/etc/hosts"
-    echo "nameserver $SUBNET.254" >"$1/etc/resolv.conf"
+    echo "nameserver $SUBNET.1" >"$1/etc/resolv.conf"
     tr -d - </proc/sys/kernel/random/uuid >"$1/etc/machine-id"
     # These would change the kernel that the test runs on.
     for unit in systemd-{sysctl,binfmt,modules-load,remount-fs}.service proc-sys-fs-binfmt_misc.automount {getty,timers}.target; do
@@ -55,24 +50,17 @@ create_machine() { # create_machine MACHINE PROGRAM...
 }
 
 boot() { # boot MACHINE: with a new network stack and new cgroups
-    local number=${1#m} name=$1-$SECONDS point
-    ip netns add "$name"
-    ip link add "$1" master lan up type veth peer name eth0 address "02:00:00:00:00:0$number" netns "$name"
-    ip -netns "$name" -batch - <<END
-link set lo up
-address add $SUBNET.$number/24 dev eth0
-link set eth0 up
-route add default via $SUBNET.254
-${routes[number]-}
-END
-    nsenter --net="/run/netns/$name" sysctl -q net.ipv4.ip_forward=1
+    local number=${1#m} name=$1-$SECONDS network point
+    network=$(testbed host "1$number")
+    nsenter --net="$network" ip -batch - <<<"${routes[number]-}"
+    nsenter --net="$network" sysctl -q net.ipv4.ip_forward=1
     (
         while read -r _ point _; do
             mkdir "$point/$name"
             [ "${point##*/}" != cpuset ] || cp "$point"/cpuset.{cpus,mems} "$point/$name"
             echo $BASHPID >"$point/$name/cgroup.procs"
         done <cgroups
-        exec nsenter --net="/run/netns/$name" unshare --pid --mount --uts --ipc --cgroup --kill-child bash "$here/boot.sh" "$1"
+        exec nsenter --net="$network" unshare --pid --mount --uts --ipc --cgroup --kill-child bash "$here/boot.sh" "$1"
     ) &
     holders[number]=$!
     eventually on "$1" systemctl is-active dbus
@@ -81,7 +69,6 @@ END
 reboot_machine() {
     on "$1" systemctl reboot || true
     wait "${holders[${1#m}]}" 2>/dev/null || true
-    ip link delete "$1"
     boot "$1"
 }
 
@@ -135,9 +122,8 @@ grep -E '^\S+ /sys/fs/cgroup\S* cgroup2? ' /proc/mounts >cgroups
 mkdir -p shared busybox/bin
 cp "$(command -v busybox)" busybox/bin
 for applet in sh sleep cat nslookup wget httpd; do ln -s busybox "busybox/bin/$applet"; done
-ip link add lan address 02:00:00:00:00:fe up type bridge
-ip address add $SUBNET.254/24 dev lan
+testbed up --masters 0 --subnet $SUBNET.0
 echo "{version: 0.1, storage: {filesystem: {rootdirectory: $PWD/registry}}, http: {addr: '${REGISTRY#*//}'}}" >registry.yaml
-"$TOOLS/runtime/docker-registry" serve registry.yaml >registry.log 2>&1 &
+testbed start registry -- "$TOOLS/runtime/docker-registry" serve registry.yaml
 eventually curl -fsS --noproxy '*' $REGISTRY/v2/
 push_image pause 1 '"sh", "-c", "trap exit TERM; sleep 9999 & wait"'

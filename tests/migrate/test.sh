@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # test.sh PROGRAMS [kubeadm] [k3s]: moves clusters in by the commands of docs/import.md, on machines that boot systemd.
-# PROGRAMS is the directory with xebec and csi-driver. Needs root and scripts/setup-tests.sh.
+# PROGRAMS is the directory with xebec, testbed and csi-driver. Needs root and scripts/setup-tests.sh.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 PROGRAMS=$(realpath "$1") TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/xebec

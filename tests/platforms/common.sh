@@ -4,18 +4,9 @@ set -euo pipefail
 : "${XEBEC_SANDBOX:?run this through scripts/sandbox.sh}" "${XEBEC_PACKAGES:?name a folder with static packages}" "${WAIT_TIMEOUT:=300}"
 cd "$(dirname "$0")/../.." || exit
 . scripts/tools.sh
+. tests/testbed/testbed.sh
 
-fail() { echo "error: $*" >&2; exit 1; }
 step() { echo "==> $* (at $SECONDS s)"; }
-
-# eventually COMMAND...: repeats it until it succeeds. `set -e` does not apply in such a command.
-eventually() {
-    local deadline=$((SECONDS + WAIT_TIMEOUT)) output
-    until output=$("$@" 2>&1); do
-        [ $SECONDS -lt $deadline ] || fail "'$*' timed out; the last attempt printed: $output"
-        sleep "${POLL_SECONDS:-2}"
-    done
-}
 
 # prints PATTERN COMMAND...: whether its output matches, whatever its status.
 prints() {

@@ -1,6 +1,6 @@
 """Rounds of CRDs, namespaces, Jobs, rollouts and watches that come and go on three masters. Nothing may keep growing.
 
-Run it as root in scripts/sandbox.sh, from the repository's root. The cluster is that of `make ha`.
+Run it as root in scripts/sandbox.sh, from the repository's root.
 """
 
 import argparse
@@ -9,29 +9,30 @@ import os
 import re
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "testbed"))
+
 from growth import Sample, describe, report
+from testbed import Testbed
 from workload import manifests
 
-MASTERS = ("11", "12", "13")
-AGENTS = ("21", "22")
+MASTERS = ("master-1", "master-2", "master-3")
+AGENTS = ("agent-1", "agent-2")
 TIMEOUT = "--timeout=300s"
 
 
 class Cluster:
     def __init__(self, program: Path) -> None:
-        self.directory = Path(tempfile.mkdtemp())
-        variables = {"XEBEC": str(program), "HA_DIR": str(self.directory)}
+        self.testbed = Testbed()
+        images = self.testbed.directory / "images.tar"
+        subprocess.run(["scripts/build-example-image.sh", images], check=True)
         # The journal grows up to its limit by design.
-        variables["HA_SERVER_FLAG"] = "--history-max-size=4Mi"
-        subprocess.run("scripts/ha.sh", env=os.environ | variables, check=True)
-        self.kubectl(MASTERS[0], "delete --filename=packaging/examples/hello.yaml")
+        self.testbed.up(program, "--masters=3", "--agents=2", f"--images={images}", "--server-flag=--history-max-size=4Mi")
 
     def command(self, master: str, arguments: str) -> list[str]:
-        return ["kubectl", f"--kubeconfig={self.directory}/{master}/server/admin.kubeconfig", *arguments.split()]
+        return ["kubectl", f"--kubeconfig={self.testbed.kubeconfig(master)}", *arguments.split()]
 
     def kubectl(self, master: str, arguments: str, objects: object = None) -> str:
         document = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
@@ -39,16 +40,16 @@ class Cluster:
 
     def sample(self) -> Sample:
         sample: Sample = {}
-        for host in MASTERS + AGENTS:
-            process = Path("/proc", (self.directory / f"{host}.pid").read_text().strip())
+        for name in MASTERS + AGENTS:
+            process = Path(f"/proc/{self.testbed.pid(name)}")
             status = (process / "status").read_text()
-            if host in MASTERS:
-                name, data, metrics = f"master-{host}", "server", self.kubectl(host, "get --raw=/metrics")
+            if name in MASTERS:
+                data, metrics = "server", self.kubectl(name, "get --raw=/metrics")
             else:
-                name, data = f"agent-{host}", "agent"
+                data = "agent"
                 metrics = self.kubectl(MASTERS[0], f"get --raw=/api/v1/nodes/{name}/proxy/metrics")
             # Logs take longer than this test to reach their limits. Files may vanish while du counts them.
-            du = ["du", "-sxk", "--exclude=log", "--exclude=*.log", str(self.directory / host / data)]
+            du = ["du", "-sxk", "--exclude=log", "--exclude=*.log", str(self.testbed.directory / name / data)]
             usage = subprocess.run(du, capture_output=True, check=False)
             sample |= {
                 (name, "memory, MiB"): number_after("RssAnon:", status) / 1024,
@@ -101,8 +102,6 @@ def main() -> None:
     parser.add_argument("--round-seconds", type=float, default=20, help="the shortest time between two rounds")
     parser.add_argument("--leak", action="store_true", help="keep each round's objects and watches: the test must fail")
     args = parser.parse_args()
-    if "XEBEC_SANDBOX" not in os.environ:
-        parser.error("run it as root in scripts/sandbox.sh, which removes the cluster afterwards")
     cluster = Cluster(args.xebec.resolve())
     samples: list[Sample] = []
     end = time.monotonic() + 60 * args.minutes

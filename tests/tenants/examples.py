@@ -1,6 +1,6 @@
 """Small valid values, where the schema alone does not lead to one. `openapi.numbered` replaces the words with a `#`."""
 
-from master import Json
+from testbed import Json
 
 LABELS = {"app": "a"}
 SELECTOR = {"matchLabels": LABELS}

@@ -7,8 +7,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from examples import LABELS
-from master import Client, FaultError, Json
+from master import Client, FaultError
 from openapi import FieldPath, Shape, numbered
+from testbed import Json
 
 # Just below what the store takes.
 OBJECT_BYTES = 1_500_000

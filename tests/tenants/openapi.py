@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from examples import ALTERNATIVES, STRINGS, TYPES
-from master import Json
+from testbed import Json
 
 # Names of fields, and `ITEM` for the first item of a list.
 FieldPath = tuple[str, ...]

@@ -11,9 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "testbed"))
+
 from examples import REPEATED
 from kinds import Kind, writable_kinds
-from master import ERRORS, Client, Master, within
+from master import ERRORS, Client, Master
+from testbed import within
 from users import Careless, Neighbour
 
 # The master's CPU time for the whole life of one object, with the attempts that it rejects, in the tests' build.

@@ -6,7 +6,8 @@ import time
 
 from examples import CONTAINER, LABELS, POD, SELECTOR, TEMPLATE, USERS
 from kinds import Kind
-from master import ERRORS, Client, FaultError, Json, Master, wait, within
+from master import ERRORS, Client, FaultError, Master, wait
+from testbed import Json, within
 
 QUOTA = {"pods": 3, "persistentvolumeclaims": 10, "count/resourceclaims.resource.k8s.io": 10, "count/jobs.batch": 10}
 DEVICES = "/apis/resource.k8s.io/v1"
@@ -22,7 +23,7 @@ def tenant(master: Master, name: str) -> Client:
     admin.create(f"{namespace}/resourcequotas", "quota", spec={"hard": QUOTA})
     bindings = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{name}/rolebindings"
     admin.create(bindings, "admin", roleRef={"kind": "ClusterRole", "name": "admin"}, subjects=[{"kind": "User", "name": name}])
-    client, pod = Client(master.tls, name), {"metadata": {"name": "a"}, "spec": POD}
+    client, pod = Client(master.kubeconfig, name), {"metadata": {"name": "a"}, "spec": POD}
     wait("the namespace takes pods", lambda: client.call("POST", f"{namespace}/pods?dryRun=All", pod)[0])
     return client
 

@@ -6,6 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/tools.sh
+. tests/testbed/testbed.sh
 . tests/vm/image.sh
 . tests/vm/machine.sh
 . tests/vm/node.sh
@@ -16,10 +17,9 @@ cd "$(dirname "$0")/../.."
 
 # In seconds, for emulation on a busy host.
 WAIT_TIMEOUT=1200
+POLL_SECONDS=3
 COMMAND_TIMEOUT=1200
 JOURNAL_TIMEOUT=180
-
-fail() { echo "error: $*" >&2; exit 1; }
 
 # step WHAT COMMAND...: the command must succeed.
 step() {
@@ -28,15 +28,6 @@ step() {
     echo "==> $1"
     "${@:2}"
     echo "    took $((SECONDS - start)) s"
-}
-
-# eventually COMMAND...: repeats it until it succeeds. `set -e` does not apply in such a command.
-eventually() {
-    local deadline=$((SECONDS + WAIT_TIMEOUT)) output
-    until output=$("$@" 2>&1); do
-        [ $SECONDS -lt $deadline ] || fail "timed out after $WAIT_TIMEOUT s; the last attempt printed: $output"
-        sleep 3
-    done
 }
 
 wait_until() { step "Waiting until $1" eventually "${@:2}"; }
