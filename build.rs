@@ -1,5 +1,5 @@
-//! Has the linker keep one copy of identical functions, if it can: lld and mold can, GNU ld cannot. With glibc, it also
-//! sends calls of `getaddrinfo` to `src/nss/glibc.rs`.
+//! Makes the linker merge identical functions if it supports that: lld and mold do, GNU ld does not. With glibc, it also redirects calls of
+//! `getaddrinfo` to `src/nss/glibc.rs`.
 
 use std::env;
 use std::process::Command;
@@ -16,7 +16,7 @@ fn main() {
     }
 }
 
-/// Whether an empty program links with the argument, by the linker of this build.
+/// Returns whether this build's linker can link an empty program with the given argument.
 fn links_with(argument: &str) -> Option<bool> {
     let variable = |name| env::var(name).ok();
     let folder = variable("OUT_DIR")?;

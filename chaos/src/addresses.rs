@@ -1,4 +1,5 @@
-//! Who holds the masters' virtual IP address and a load balancer's: asked by ARP, as any host of the link would.
+//! Observes which machines hold the masters' virtual IP address and a load balancer's address. It sends ARP requests, as any host on the
+//! link would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -22,19 +23,20 @@ use crate::history::Holders;
 /// The Service of type LoadBalancer, and the label `app` of the pods that it selects.
 pub const SERVICE: &str = "announced";
 const ROUND: Duration = Duration::from_millis(200);
-/// After the last fault every address has a holder within this.
+/// The time after the last fault within which some machine must hold each address.
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
-/// Ethernet, IPv4, the lengths of their addresses, and the first byte of the operation.
+/// The fixed start of an ARP packet: the types Ethernet and IPv4, the lengths of their addresses, and the first byte of the operation.
 const ARP_HEADER: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
 
-/// Asks until it is ended.
+/// A background task that probes the announced addresses with ARP until it is stopped.
 pub struct Observer {
     stop: CancellationToken,
     task: JoinHandle<Result<Vec<Holders>>>,
 }
 
 impl Observer {
-    /// None if the cluster has no such addresses. Where it has nodes, it gets a Service of type LoadBalancer.
+    /// Starts the observer, or returns `None` if the cluster announces no addresses. If the cluster has nodes, this also creates a Service
+    /// of type LoadBalancer.
     pub async fn start(cluster: &Cluster) -> Result<Option<Self>> {
         let Some(bridge) = cluster.network.bridge().filter(|_| cluster.announces) else {
             return Ok(None);
@@ -86,7 +88,7 @@ async fn observe(arp: Arp, all: Vec<Ipv4Addr>, stop: CancellationToken) -> Resul
     }
 }
 
-/// A socket for ARP on the bridge of the run.
+/// A socket for ARP packets on the test network's bridge.
 struct Arp {
     socket: OwnedFd,
     broadcast: LinkAddr,
@@ -118,7 +120,7 @@ impl Arp {
         })
     }
 
-    /// A probe (RFC 5227): it has no sender's address, so it changes nobody's cache.
+    /// Sends an ARP probe (RFC 5227) for the address. A probe has no sender address, so it changes no ARP cache.
     fn ask(&self, address: Ipv4Addr) -> Result<()> {
         let parts: [&[u8]; 5] = [&ARP_HEADER, &[1], &self.mac, &[0; 10], &address.octets()];
         let (socket, flags) = (self.socket.as_raw_fd(), MsgFlags::empty());
@@ -126,7 +128,7 @@ impl Arp {
         Ok(())
     }
 
-    /// Who has replied for which address since the last call.
+    /// Returns, for each address, the machines that have replied since the last call.
     fn replies(&self) -> BTreeMap<Ipv4Addr, BTreeSet<String>> {
         let (mut replies, mut packet) = (BTreeMap::<_, BTreeSet<_>>::new(), [0; 28]);
         while recv(self.socket.as_raw_fd(), &mut packet, MsgFlags::empty()).is_ok() {

@@ -14,11 +14,11 @@ use crate::cluster::Cluster;
 
 /// The directory in [`HostProperty::folder`] that pods mount by `subPath`.
 pub const SUB_PATH: &str = "media";
-/// In the run's folder: what may be left at the end, one item on each line.
+/// The file in the run's folder that lists the items that may remain at the end, one on each line.
 const RECORD: &str = "baseline";
-/// How the names of processes begin that exist only for pods.
+/// The name prefixes of processes that exist only for pods.
 const POD_PROGRAMS: [&str; 4] = ["containerd-shim", "runc", "pause", "httpd"];
-/// Where the machine has an entry for each pod or container.
+/// The host directories that have an entry for each pod or container.
 const MACHINE_FOLDERS: [&str; 4] = [
     "/var/log/pods",
     "/var/log/containers",
@@ -46,7 +46,7 @@ fn pod_cgroups(folder: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// What pods have in the kernel and in the folders that all nodes share.
+/// Lists the resources that pods hold in the kernel and in the folders that all nodes share.
 fn on_machine(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for (pid, path) in entries("/proc") {
@@ -85,8 +85,8 @@ fn on_machine(cluster: &Cluster) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// What exists outside the nodes' disks now may stay. This holds before the first pod, and after a power cut: the node has forgotten
-/// its newest pods, while this kernel has not.
+/// Records what currently exists outside the nodes' disks as allowed to remain. This is called before the first pod, and after a power cut,
+/// when the node has forgotten its newest pods but the host's kernel has not.
 pub fn record(cluster: &Cluster) -> Result<()> {
     let mut file = File::options()
         .create(true)
@@ -97,7 +97,7 @@ pub fn record(cluster: &Cluster) -> Result<()> {
         .try_for_each(|item| writeln!(file, "{item}"))?)
 }
 
-/// Fails with what pods have left behind.
+/// Returns an error that lists the resources that pods have leaked, if there are any.
 pub fn is_restored(cluster: &Cluster) -> Result<()> {
     let mut left = on_machine(cluster)?;
     for item in fs::read_to_string(cluster.folder().join(RECORD))?.lines() {
@@ -139,7 +139,7 @@ impl HostProperty {
         Ok(property)
     }
 
-    /// A disk that is added while pods run also appears in their mounts.
+    /// Adds a host disk while pods run. The disk also appears in the pods' mounts.
     pub fn add_disk(&mut self) -> Result<()> {
         let disk = self
             .folder

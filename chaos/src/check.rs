@@ -1,4 +1,5 @@
-//! Checkers: each takes the history and says what in it must not be. Pure; they know no server, no clock, no fault.
+//! The checkers. Each one takes the history of a run and reports its violations. They are pure, and know nothing of servers, clocks or
+//! faults.
 
 mod acknowledged;
 mod addresses;
@@ -23,15 +24,15 @@ mod watch;
 use crate::cluster::Level;
 use crate::history::History;
 
-/// What one checker found.
+/// The result of one checker.
 pub struct Verdict {
     pub checker: &'static str,
-    /// What it promises when it finds nothing.
+    /// The property that holds if the checker finds no violation.
     pub promise: &'static str,
-    /// How much it looked at.
+    /// The number of items that the checker examined.
     pub looked_at: usize,
     pub violations: Vec<String>,
-    /// Objects it could not decide within its limits.
+    /// The number of objects that the checker could not decide within its limits.
     pub undecided: usize,
 }
 
@@ -130,7 +131,7 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ),
 ];
 
-/// Those that need no more of the store than resourceVersions.
+/// The checkers for runs against the Kubernetes API. They need nothing of the store but resourceVersions.
 const OF_CLUSTERS: &[(&str, &str, Check)] = &[
     (
         "linearizable",
@@ -159,7 +160,7 @@ const OF_CLUSTERS: &[(&str, &str, Check)] = &[
     ),
 ];
 
-/// Databases on real nodes, whose volumes they tell about.
+/// The checkers for runs with real nodes, in which databases log what they do with their volumes.
 const OF_NODES: &[(&str, &str, Check)] = &[
     (
         "volumes",

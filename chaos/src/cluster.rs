@@ -37,7 +37,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// What a distant member gets on top of a limit, to join, receive the log and start.
 const START_ROUND_TRIPS: u32 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// What the fault `delay` adds to the round trip.
+/// The time that the fault `delay` adds to the round trip.
 const FAULT_ROUND_TRIP: Duration = Duration::from_millis(200);
 /// A member that ends by itself is started again after this.
 const RESTART_AFTER: Duration = Duration::from_secs(1);

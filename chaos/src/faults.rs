@@ -1,4 +1,4 @@
-//! Faults: what can be done to a cluster, when a seed says so, and how it is done.
+//! The faults that can be injected into a cluster, their schedule as derived from a seed, and their injection.
 
 mod act;
 mod hogs;
@@ -15,7 +15,7 @@ use std::str::FromStr;
 pub use act::{Needs, Nemesis, heal};
 pub use schedule::{Step, Strike, schedule};
 
-/// One row per fault.
+/// Every kind of fault, with its name.
 const KINDS: &[(Kind, &str)] = &[
     (Kind::Kill, "kill"),
     (Kind::Pause, "pause"),
@@ -67,19 +67,19 @@ const KINDS: &[(Kind, &str)] = &[
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// kill -9, started again later.
+    /// A member is killed with SIGKILL, and started again later.
     Kill,
-    /// SIGSTOP, SIGCONT later.
+    /// A member is paused with SIGSTOP, and resumed later with SIGCONT.
     Pause,
-    /// Cut off from the other members, not from clients.
+    /// A member is partitioned from the other members, but not from clients.
     Isolate,
-    /// Cut off from members and clients.
+    /// A member is partitioned from both the other members and the clients.
     CutOff,
-    /// Hears no other member, but is heard.
+    /// A member receives no packets from the other members, but they still receive its packets.
     OneWay,
-    /// Two members do not hear each other; a third hears both.
+    /// Two members are partitioned from each other, while a third reaches both.
     Bridge,
-    /// Isolated and back, again and again.
+    /// A member is repeatedly isolated and reconnected.
     Flap,
     /// A part of the packets between members is lost.
     Loss,
@@ -87,39 +87,41 @@ pub enum Kind {
     Delay,
     /// Every fsync takes long.
     SlowFsync,
-    /// No space left on the member's disk.
+    /// The member's disk runs out of space.
     FullDisk,
-    /// The time of day is wrong.
+    /// A member's wall clock is skewed.
     Clock,
-    /// Removed, wiped and added again.
+    /// A member is removed, wiped and added again.
     Members,
-    /// SIGTERM and a new start, one member after the other.
+    /// The members are stopped with SIGTERM and restarted, one after the other.
     RollingRestart,
     /// kill -9 of all members at once.
     All,
-    /// kill -9 of a node's agent; its containers go on.
+    /// A node's agent is killed with SIGKILL, while its containers keep running.
     Agent,
     /// kill -9 of the databases on a node.
     Containers,
-    /// A node ends whole, its containers and mounts too, and starts again later.
+    /// A whole node stops, including its containers and mounts, and starts again later.
     Reboot,
-    /// kill -9 of the leader, as soon as a volume was made for a claim.
+    /// The leader is killed with SIGKILL as soon as a volume has been provisioned for a claim.
     Provision,
-    /// A node gets no pods, and those that it has are deleted.
+    /// A node is cordoned, and its pods are deleted.
     Drain,
     /// No inodes left on the master's disk.
     FullInodes,
-    /// All masters go back to a snapshot of some seconds ago.
+    /// All masters are restored from a snapshot that was taken some seconds earlier.
     Restore,
-    /// A node's link goes down and up, and at last stays down.
+    /// A node's link goes down and up repeatedly, and finally stays down.
     LinkFlap,
     /// The holder of a load balancer's address is cut off from the masters only, during a rollout.
     NodeIsolate,
     /// All masters are down for longer than an address takes to move.
     MastersDown,
-    /// Two nodes have a second interface for pods, with a direct cable. That of the holder goes down.
+    /// Two nodes have a second interface for pod traffic, joined by a direct cable. That interface goes down on the node that holds the
+    /// load balancer's address.
     CableDown,
-    /// The holder is switched off, so that the other end of such a cable has no carrier.
+    /// The node that holds the load balancer's address is switched off, so that the other end of its direct cable for pod traffic has no
+    /// carrier.
     CablePeerOff,
     /// A node loses all routes that its network manager did not make.
     FlushRoutes,
@@ -135,15 +137,15 @@ pub enum Kind {
     PauseContainerd,
     /// Another file takes the place of a node's containerd binary.
     ReplaceContainerd,
-    /// A node ends whole, and its disk loses what was not synced.
+    /// A node loses power: all its processes end, and its disk loses unsynced writes.
     PowerCut,
     /// No space left on a node's disk.
     NodeFullDisk,
     /// No inodes left on a node's disk.
     NodeFullInodes,
-    /// A node's clock steps away, and back later.
+    /// A node's clock is stepped, and later stepped back.
     NodeClock,
-    /// A pod fills its emptyDir. This and the following hit a small node that joins for them.
+    /// A pod fills its emptyDir. Like all `Hog` faults, this targets a small node that joins the cluster for the fault.
     HogEmptyDir,
     /// A pod fills its container's writable layer.
     HogLayer,
@@ -157,7 +159,7 @@ pub enum Kind {
     HogMemory,
     /// A pod takes all process ids.
     HogPids,
-    /// One master misses writes, then the other is killed: the witness is the only survivor that has them.
+    /// One master misses writes, and then the other master is killed, so that the witness is the only survivor that has those writes.
     WitnessAhead,
 }
 
@@ -196,7 +198,7 @@ impl Kind {
 }
 
 impl Kind {
-    /// Whom it hits, if that is no matter of chance.
+    /// Returns the fault's fixed target, or `None` if the target is chosen at random.
     fn target(self) -> Option<Target> {
         match self {
             Self::Agent
@@ -222,14 +224,14 @@ impl Kind {
     }
 }
 
-/// Whom a fault hits; found out when it does.
+/// The target of a fault. It is resolved to machines when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Target {
-    /// One of the nodes beside the members.
+    /// One of the agent nodes, which are not members of the store.
     Node,
     Leader,
     Follower,
-    /// The leader and as many others as make a majority.
+    /// The leader, and enough other members to form a quorum.
     Majority,
     Random,
 }

@@ -1,6 +1,7 @@
-//! The one format of what a run did and saw; workloads write it, checkers read it.
+//! The format of a run's history: the calls that were made and what was observed. Workloads write it, and checkers read it.
 //!
-//! Times are nanoseconds on the one monotonic clock of the run. Must not know how anything was called or is checked.
+//! Times are nanoseconds on the run's single monotonic clock.
+//! Must not know how calls are made or checked.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,21 +14,21 @@ use serde::Serialize;
 pub type Nanos = u64;
 pub type Value = Arc<str>;
 
-/// What the keys of a run are for.
+/// The key spaces of a run. Each space is used by one kind of workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Space {
-    /// Put, get, compare-and-swap, delete: one key by itself.
+    /// Single keys that are used for put, get, compare-and-swap and delete.
     Register,
-    /// Numbers separated by commas, appended to by compare-and-swap.
+    /// Keys that hold comma-separated numbers, which are appended by compare-and-swap.
     List,
     /// Two keys that are only written together.
     Pair,
-    /// Bound to a lease.
+    /// Keys that are attached to a lease.
     Lease,
-    /// Whoever holds it, bound to a lease, leads.
+    /// Election keys, attached to a lease. The client that holds such a key is the leader.
     Leader,
-    /// Written only by who leads.
+    /// Keys that only the elected leader writes.
     Fenced,
 }
 
@@ -44,7 +45,7 @@ const SPACES: [(Space, &str); 6] = [
 pub const PREFIX: &str = "/chaos/";
 
 impl Space {
-    /// What the keys of this space begin with, and no others.
+    /// Returns the prefix that all keys of this space have, and no other key has.
     pub fn prefix(self) -> String {
         let named = SPACES.iter().find(|(space, _)| *space == self);
         let name = named.expect("every space has a name").1;
@@ -52,7 +53,7 @@ impl Space {
     }
 }
 
-/// Keys of one space and number make one object; `slot` tells them apart.
+/// A key of the workload. Keys with the same space and number form one object, and `slot` distinguishes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key {
     pub space: Space,
@@ -102,7 +103,7 @@ pub struct Operation {
     /// Which member was called.
     pub member: usize,
     pub invoke: Nanos,
-    /// When it was answered or given up.
+    /// The time at which the call got its response or was abandoned.
     pub done: Nanos,
     pub call: Call,
     pub outcome: Outcome,
@@ -117,23 +118,23 @@ pub enum Call {
     Revoke { lease: i64 },
 }
 
-/// Writes if all conditions hold; reads if it does not write.
+/// A transaction that writes if all its conditions hold, and reads if it does not write.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Transaction {
     pub conditions: Vec<Condition>,
-    /// `None` deletes. The lease is that of all puts, 0 for none.
+    /// The keys to write and their values, where `None` deletes the key. All puts use the transaction's lease, which is 0 for no lease.
     pub writes: Vec<(Key, Option<Value>)>,
     pub lease: i64,
     pub reads: Vec<Key>,
-    /// A read that may be old.
+    /// Whether the read is serializable, so that it may return stale data.
     pub serializable: bool,
 }
 
-/// The key holds the value; `by` is how the server is asked.
+/// A transaction's condition that a key holds a value. `by` says which comparison is sent to the server.
 #[derive(Clone, Debug, Serialize)]
 pub struct Condition {
     pub key: Key,
-    /// `None`: there is no such key.
+    /// The expected value, or `None` if the key must not exist.
     pub value: Option<Value>,
     pub by: By,
 }
@@ -150,19 +151,19 @@ pub enum By {
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
     Done {
-        /// Of the response's header; 0 if it names none.
+        /// The revision in the response header, or 0 if the response has none.
         revision: i64,
         succeeded: bool,
-        /// One for each read, if it did not write.
+        /// The result of each read, if the transaction did not write.
         seen: Vec<Option<Seen>>,
     },
-    /// A lease and for how long it was promised; 0 seconds: there is none.
+    /// A lease and its granted TTL. A TTL of 0 means that the lease does not exist.
     Lease { lease: i64, ttl_seconds: i64 },
-    /// No response, or an error: it may have happened, may still happen, or never.
+    /// The call got an error or no response. It may have taken effect, may still take effect, or may never do so.
     Unknown { error: String },
 }
 
-/// A key as a response showed it.
+/// The state of a key as a response reported it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Seen {
     pub value: Value,
@@ -172,7 +173,7 @@ pub struct Seen {
     pub lease: i64,
 }
 
-/// One change as the store's own history holds it: a put, or a deletion if there is nothing left.
+/// One change in the store's own history: a put, or a deletion if `put` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Event {
     pub revision: i64,
@@ -180,23 +181,23 @@ pub struct Event {
     pub put: Option<Seen>,
 }
 
-/// What one watcher got over one stream.
+/// The responses that one watcher received over one stream.
 #[derive(Clone, Debug, Serialize)]
 pub struct Session {
     pub watcher: u32,
     pub member: usize,
     pub start_revision: i64,
     pub prev_kv: bool,
-    /// Only this space, or all.
+    /// The key space that is watched, or `None` for all spaces.
     pub space: Option<Space>,
     pub responses: Vec<Response>,
-    /// Where history began if that was why it ended.
+    /// The compaction revision, if the stream ended because its history was compacted.
     pub compacted: Option<i64>,
-    /// It went on until the end of the run.
+    /// Whether the stream lasted until the end of the run.
     pub to_the_end: bool,
 }
 
-/// Events that came in one message; none: a notice of progress up to the revision.
+/// One watch response. A response without events is a progress notification up to its revision.
 #[derive(Clone, Debug, Serialize)]
 pub struct Response {
     pub at: Nanos,
@@ -204,7 +205,7 @@ pub struct Response {
     pub events: Vec<Mark>,
 }
 
-/// An event, small enough to keep millions.
+/// A compact form of a watch event, small enough to keep millions in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Mark {
     pub revision: i64,
@@ -212,7 +213,7 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// `before`: the key as it was, for watchers that ask for it.
+    /// Builds the compact form of an event. `before` is the key's previous state, for watchers that request it.
     pub fn of(event: &Event, before: Option<&Seen>) -> Self {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
@@ -224,7 +225,7 @@ impl Mark {
     }
 }
 
-/// A key that a watcher saw go away.
+/// The deletion of a key, as a watcher saw it.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Gone {
     pub key: Key,
@@ -232,20 +233,20 @@ pub struct Gone {
     pub at: Nanos,
 }
 
-/// A member at the end of a run.
+/// The state of a member at the end of a run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MemberEnd {
     pub name: String,
     pub hash: u32,
     pub hash_revision: i64,
-    /// A digest of the history that it told.
+    /// A digest of the history that the member returned.
     pub events: u64,
-    /// Why nothing is known of it.
+    /// The reason why the member's state could not be read, if it could not.
     pub missing: Option<String>,
 }
 
 impl MemberEnd {
-    /// What has no history of its own: whether it is as it shall be.
+    /// Builds the end state of a component that has no history of its own, from the result of checking it.
     pub fn of(name: impl Into<String>, result: anyhow::Result<()>) -> Self {
         Self {
             name: name.into(),
@@ -255,10 +256,10 @@ impl MemberEnd {
     }
 }
 
-/// What a database did with its volume.
+/// One action of a database on its volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VolumeUse {
-    /// The claim.
+    /// The name of the volume's claim.
     pub volume: String,
     pub node: String,
     /// The pod's uid.
@@ -266,35 +267,35 @@ pub struct VolumeUse {
     pub did: Did,
 }
 
-/// Values are numbers from 1 on, one after the other.
+/// The action of a database on its volume. The values that a database writes are consecutive numbers from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Did {
-    /// It began, and this is the last value that it found; none if values between are missing.
+    /// The database has started and found this last value, or `None` if earlier values are missing.
     Open(Option<u64>),
     /// The value is on the disk, and clients were told so.
     Acknowledge(u64),
 }
 
-/// A fault that a machine can see by itself, and what that machine made of it.
+/// A fault that a machine can detect by itself, and how the machine reacted to it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Symptom {
-    /// Since the start of the run.
+    /// The time of the fault, since the start of the run.
     pub at: Duration,
     pub fault: String,
     pub machine: String,
     pub noticed: Noticed,
 }
 
-/// Times count from the fault.
+/// How a machine reacted to a fault. Durations are measured from the fault.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Noticed {
-    /// Its health named the cause.
+    /// The machine's health checks reported the cause after this time.
     Shown(Duration),
-    /// It undid the damage before that.
+    /// The machine repaired the damage after this time, before its health checks reported it.
     Repaired(Duration),
-    /// Neither; this is what its health said at last.
+    /// The machine neither reported nor repaired the fault. `health` is its last health response.
     Not { health: String },
 }
 
@@ -313,9 +314,9 @@ impl fmt::Display for Noticed {
 pub struct Recovery {
     /// When the last fault ended, since the start of the run.
     pub at: Duration,
-    /// From then until new pods had started and all pods reached each other, or until the wait was given up.
+    /// The time from the end of the last fault until new pods had started and all pods reached each other, or until the wait timed out.
     pub took: Duration,
-    /// What still did not work then.
+    /// The check that still failed when the wait timed out, if any.
     pub failure: Option<String>,
 }
 
@@ -332,16 +333,16 @@ impl fmt::Display for Recovery {
 /// What became of a small node's pods when one of its resources was used up.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Exhaustion {
-    /// Since the start of the run.
+    /// The time of the fault, since the start of the run.
     pub at: Duration,
     pub fault: String,
-    /// The pods in upstream's order of eviction, up to the one that was the cause.
+    /// The pods in upstream's eviction order, up to the pod that exhausted the resource.
     pub ranking: Vec<String>,
-    /// In the order of their Events.
+    /// The evicted pods, in the order of their Events.
     pub evicted: Vec<String>,
-    /// The kernel killed the cause.
+    /// Whether the kernel OOM-killed the pod that exhausted the resource.
     pub was_oom_killed: bool,
-    /// What else did not keep running.
+    /// Other pods that stopped running without being evicted.
     pub harmed: Vec<String>,
     /// Why the node did not work again, if it did not.
     pub failure: Option<String>,
@@ -351,33 +352,33 @@ pub struct Exhaustion {
 #[derive(Clone, Debug, Serialize)]
 pub struct PartialFailure {
     pub fault: String,
-    /// Whether the fault is no reason for the address to move.
+    /// Whether the load balancer's address must stay on its node, because the fault gives it no reason to move.
     pub must_stay: bool,
     pub samples: Vec<Sample>,
 }
 
-/// One request of that client.
+/// One request to a load balancer's address during a partial failure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
-    /// Since the fault.
+    /// The time of the request, since the fault.
     pub after: Duration,
     pub is_served: bool,
-    /// The node that the client sent it to.
+    /// The node to which the client sent the request.
     pub holder: Option<usize>,
-    /// Of the node with the Service's pod, if a master responded.
+    /// Whether the node with the Service's pod was Ready, or `None` if no master responded.
     pub is_ready: Option<bool>,
 }
 
-/// Who replied to one ARP request for an announced address.
+/// The machines that replied to one ARP request for an announced address.
 #[derive(Clone, Debug, Serialize)]
 pub struct Holders {
-    /// Since the first request.
+    /// The time of this ARP request, since the first one.
     pub at: Duration,
     pub address: Ipv4Addr,
     pub macs: BTreeSet<String>,
 }
 
-/// Everything that was recorded.
+/// Everything that was recorded during a run.
 #[derive(Default)]
 pub struct History {
     pub operations: Vec<Operation>,
@@ -386,7 +387,7 @@ pub struct History {
     /// The store's own history from the first revision of the run to the last, in order.
     pub events: Vec<Event>,
     pub members: Vec<MemberEnd>,
-    /// In the order in which it was done, whatever the node.
+    /// The databases' actions on their volumes, in chronological order across all nodes.
     pub volumes: Vec<VolumeUse>,
     pub symptoms: Vec<Symptom>,
     pub recoveries: Vec<Recovery>,
@@ -398,7 +399,7 @@ pub struct History {
 }
 
 impl Operation {
-    /// The transaction and its response, if it has one.
+    /// Returns the transaction with its response's revision, success flag and read results, if the call got a response.
     pub fn answered(&self) -> Option<(&Transaction, i64, bool, &[Option<Seen>])> {
         match (&self.call, &self.outcome) {
             (
@@ -413,7 +414,7 @@ impl Operation {
         }
     }
 
-    /// Whether it wrote something, as far as is known.
+    /// Returns whether the operation is known to have written something.
     pub fn wrote(&self) -> bool {
         self.answered()
             .is_some_and(|(transaction, _, succeeded, _)| {
@@ -427,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_as_they_are_written() {
+    fn keys_round_trip_through_their_text_form() {
         for (space, _) in SPACES {
             let key = Key::new(space, 17, 1);
             assert_eq!(Key::parse(key.to_string().as_bytes()), Some(key));

@@ -1,6 +1,6 @@
-//! The workload at the level of Kubernetes: objects with watchers, a Deployment and a StatefulSet that are scaled and
-//! updated, Jobs, nodes without containers that say their pods run. All write the history in the same terms as at the level of the store: an
-//! object's resourceVersion is its revision.
+//! The workload at the Kubernetes level: objects with watchers, a Deployment and a StatefulSet that are scaled and updated, Jobs, and fake
+//! nodes that report their pods as running. It records the history in the same format as the store workload, with an object's
+//! resourceVersion as its revision.
 
 mod end;
 mod jobs;
@@ -27,13 +27,13 @@ use crate::load::{Pace, Shared};
 pub use end::collect;
 use masters::Masters;
 
-/// One request may take so long.
+/// The timeout of one request.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
 const WATCHERS: u32 = 4;
-/// More than one, so that a pod could be bound twice.
+/// The names of the fake nodes. There are several, so that a pod could be bound twice.
 const NODES: [&str; 3] = ["fake-1", "fake-2", "fake-3"];
 
-/// What all of a run share, beside what both levels do.
+/// The state that the tasks of the Kubernetes workload share, in addition to the state that the store workload also has.
 pub struct Kube {
     pub shared: Rc<Shared>,
     masters: Vec<Kubeconfig>,
@@ -42,10 +42,10 @@ pub struct Kube {
     /// Nodes that each pod was seen on.
     bindings: RefCell<BTreeMap<String, Vec<String>>>,
     objects: objects::Objects,
-    /// Uids of the pods that run, by name, and names that ran twice at a time.
+    /// The uids of the running pods, by pod name. The field `twice` lists the names that ran twice at the same time.
     running: RefCell<BTreeMap<String, String>>,
     twice: RefCell<Vec<String>>,
-    /// The nodes shall end.
+    /// Whether the fake nodes should stop.
     stopping_pods: Cell<bool>,
 }
 
@@ -69,7 +69,7 @@ impl Kube {
     }
 }
 
-/// Who works: clients end when told, watchers once they have seen the last revision.
+/// The running tasks of the workload. Clients end when they are told to, and watchers once they have seen the last revision.
 pub struct Working {
     pub clients: JoinSet<()>,
     pub watchers: JoinSet<()>,

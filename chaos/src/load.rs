@@ -1,6 +1,6 @@
-//! The workload at the level of the store: clients that call, each its own way, and watchers; all write the history.
+//! The workload at the store level: several kinds of clients, and watchers. All of them record the history.
 //!
-//! Must not know faults: to a client they are answers that fail or do not come.
+//! Must not know faults: a client only sees calls that fail or get no response.
 
 mod caller;
 mod election;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::history::{Gone, Nanos, Operation, Session, Value};
 use caller::Caller;
 
-/// What all of a run share.
+/// The state that all tasks of a run share.
 pub struct Shared {
     start: Instant,
     pub urls: Vec<String>,
@@ -28,9 +28,9 @@ pub struct Shared {
     pub operations: RefCell<Vec<Operation>>,
     pub sessions: RefCell<Vec<Session>>,
     pub gone: RefCell<Vec<Gone>>,
-    /// The revision that watchers shall have seen before they end, once it is known.
+    /// The revision that watchers must reach before they end, once it is known.
     pub last_revision: Cell<Option<i64>>,
-    /// Values are unique in a run.
+    /// The counter that makes each written value unique within a run.
     values: Cell<u64>,
 }
 
@@ -59,21 +59,21 @@ impl Shared {
     }
 }
 
-/// How much is asked for.
+/// The intensity of the workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Clients at registers, lists and pairs.
+    /// The number of clients that use registers, lists and pairs.
     pub clients: u32,
-    /// Calls of all of them per second, at most.
+    /// The maximum number of calls per second, for all clients together.
     pub rate: f64,
 }
 
-/// Clients at leases, and candidates for leadership.
+/// The number of lease clients, and also the number of election candidates.
 const LEASE_CLIENTS: u32 = 3;
 const CANDIDATES: u32 = 2;
 const WATCHERS: u32 = 6;
 
-/// Starts everyone. Clients end once `stopping` is set, watchers once they have seen the last revision.
+/// Starts all clients and watchers. Clients end once `stopping` is set, and watchers once they have seen the last revision.
 pub fn start(shared: &Rc<Shared>, pace: Pace, random: &Random) -> (JoinSet<()>, JoinSet<()>) {
     let mut clients = JoinSet::new();
     let objects = Rc::new(objects::Objects::default());
@@ -100,7 +100,7 @@ pub fn start(shared: &Rc<Shared>, pace: Pace, random: &Random) -> (JoinSet<()>, 
     (clients, watchers)
 }
 
-/// Between two calls: half to one and a half of `mean`.
+/// Sleeps between two calls, for a random time from 0.5 to 1.5 times `mean`.
 pub async fn pause(random: &mut Random, mean: Duration) {
     sleep(mean.mul_f64(random.between(50, 150) as f64 / 100.0)).await;
 }

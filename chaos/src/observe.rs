@@ -1,4 +1,4 @@
-//! What is seen of a run from outside while it goes on: who leads, and what was done when.
+//! Observes a run from outside: which member leads, and which fault was injected when.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::{Api, Cluster, Level, connect, leader};
 use crate::history::{Exhaustion, Recovery, Symptom};
 
-/// How often members are asked who leads, and how long one may take to say so.
+/// The interval at which members are asked for the leader, which is also the timeout of that request.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -25,7 +25,7 @@ pub struct FaultRecord {
     pub text: String,
 }
 
-/// Who led at a moment, as the member with the newest term says.
+/// The leader at one moment, according to the member with the highest term.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Observation {
     pub at: Duration,
@@ -56,7 +56,7 @@ impl Observed {
     }
 }
 
-/// How one member is asked: its term, and whether it says of itself that it leads.
+/// The connection through which one member is asked for its term and for whether it leads.
 enum Source {
     Store {
         url: String,
@@ -107,7 +107,7 @@ fn sources(cluster: &Cluster) -> Result<Vec<Source>> {
     cluster.urls().into_iter().enumerate().map(source).collect()
 }
 
-/// Looks until it is aborted.
+/// Starts a task that polls the members for the leader until it is aborted.
 pub fn watch_leader(
     cluster: &Cluster,
     start: Instant,

@@ -30,7 +30,7 @@ pub use plan::Procedure;
 use writer::Writer;
 
 const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// After a procedure the cluster is healthy within this. Nodes may take a minute to reconnect after a restore.
+/// The time after a procedure within which the cluster must be healthy. Nodes may take a minute to reconnect after a restore.
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 
 /// The cluster, and what its operator knows about it.

@@ -1,6 +1,7 @@
-//! Whether a cluster with nodes works: a new pod starts on each node, and every pod reaches every pod, Service and name.
+//! Checks that a cluster with nodes works: a new pod starts on each node, and every pod reaches every pod, Service and DNS name.
 //!
-//! The packets are real. They are sent from each pod's own namespaces, entered from outside, so that the API has no part in it.
+//! The probes are real packets. They are sent from each pod's own namespaces, which are entered from outside, so that the API is not
+//! involved.
 
 use std::time::Duration;
 
@@ -19,15 +20,15 @@ use crate::volumes::{IMAGE, asked, databases};
 
 const NAMESPACE: &str = "recovery";
 pub const OBJECTS: &str = "/api/v1/namespaces/recovery";
-/// The DaemonSet whose pods live through the faults, and its Service.
+/// The name of the DaemonSet whose pods run throughout the faults, and of its Service.
 const PEERS: &str = "peers";
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a pod that takes part runs first: it answers at port 8080.
+/// The command that each probe pod runs first: an HTTP server on port 8080.
 pub const SERVE: &str = "httpd -p 8080 -h /var/www";
 
-/// Prints what it does not reach. Arguments are addresses of pods and Services, and names.
+/// A script that prints the targets that it cannot reach. Its arguments are addresses of pods and Services, and DNS names.
 const PROBE_SCRIPT: &str = r#"
 for target; do (timeout 3 wget -qO /dev/null "http://$target:8080/" 2>/dev/null || echo "$target") & done
 (timeout 3 nc "$API" 443 </dev/null >/dev/null 2>&1 || echo "the Service kubernetes") &
@@ -56,7 +57,8 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
     remove(cluster, "first").await
 }
 
-/// Waits until the cluster works, after faults that ended `at` since `start`. Processes that end are started again; nothing else helps.
+/// Waits until the cluster works after faults that ended at the time `at` since `start`. Processes that exit are restarted, but nothing
+/// else is repaired.
 pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result<Recovery> {
     let name = format!("new-{}", at.as_millis());
     let mut masters = (0..cluster.members.len()).cycle();
@@ -75,7 +77,7 @@ pub async fn wait(cluster: &mut Cluster, start: Instant, at: Duration) -> Result
     }
 }
 
-/// `new` names the pods and the Service that are made for this check.
+/// Checks once that the cluster works. `new` names the pods and the Service that are created for this check.
 async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     create(&mut api, &format!("{OBJECTS}/services"), &service(new)).await?;
@@ -128,7 +130,7 @@ async fn reaches(pod: &Json, targets: &[String], kubernetes: &str) -> Result<()>
     Ok(())
 }
 
-/// The pods with these labels, if there are so many and all are Ready.
+/// Returns the pods that match the selector. Fails unless there are `count` of them and all are Ready.
 async fn ready(api: &mut Api, selector: &str, count: usize) -> Result<Vec<Json>> {
     let path = format!(
         "/api/v1/pods?labelSelector={}",
@@ -164,7 +166,7 @@ async fn cluster_ip(api: &mut Api, namespace: &str, name: &str) -> Result<String
     Ok(text(&service["spec"]["clusterIP"]))
 }
 
-/// Unless it is there.
+/// Creates the object unless it already exists.
 pub async fn create(api: &mut Api, path: &str, object: &Json) -> Result<()> {
     let body = object.to_string();
     let (status, said) = api.call(Method::POST, path, &body, CALL_LIMIT).await?;

@@ -1,4 +1,4 @@
-//! What a run was like, in numbers and as one page that needs nothing else.
+//! Summarizes a run as statistics and as a self-contained HTML page.
 
 mod page;
 mod timeline;
@@ -17,7 +17,7 @@ pub struct Statistics {
     pub median_ms: f64,
     pub p99_ms: f64,
     pub elections: usize,
-    /// The longest time in which no write was acknowledged, and when it began.
+    /// The longest time in which no write was acknowledged.
     pub longest_pause: Duration,
     pub pause_from: Duration,
 }

@@ -22,7 +22,7 @@ const BETWEEN: Duration = Duration::from_secs(3);
 
 /// Real pods behind a Service, and its clients.
 pub struct Containers {
-    /// Each container notes its start here.
+    /// The folder in which each container records its start.
     starts: PathBuf,
     pods: Vec<String>,
     clients: Clients,
@@ -45,7 +45,7 @@ impl Containers {
         })
     }
 
-    /// Checks them, and lets the agents remove them.
+    /// Checks the containers and their Service's clients, and then lets the agents remove the containers.
     pub async fn end(self, cluster: &Cluster) -> Result<Verdict> {
         let tally = self.clients.take();
         drop(self.clients);
@@ -84,7 +84,7 @@ impl Containers {
     }
 }
 
-/// Up and down, once at least, until `length` has passed.
+/// Upgrades the cluster and rolls it back, at least once, until `length` has passed.
 pub async fn there_and_back(
     nemesis: &Nemesis,
     cluster: &mut Cluster,

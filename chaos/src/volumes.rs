@@ -1,8 +1,8 @@
-//! The workload on real nodes: databases, each with a volume of its own, that acknowledge what they have synced; and pods that
-//! come and go with new volumes. Some volumes stay on their node, others follow their pod.
+//! The workload on real nodes: databases that each have their own volume and acknowledge what they have synced, and short-lived pods with
+//! new volumes. Some volumes stay on their node, and others follow their pod.
 //!
-//! A database is a shell that writes numbers, so that it runs anywhere. All nodes are on this machine: what databases did stands in
-//! one file, which they append to, in the order in which they did it.
+//! A database is a shell script that writes numbers, so that it runs anywhere. All nodes are on this machine, so the databases append their
+//! actions to one shared file, in chronological order.
 
 mod driver;
 mod end;
@@ -35,11 +35,11 @@ pub use objects::{IMAGE, databases};
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const CHANGE_EVERY: Duration = Duration::from_secs(4);
 const MAX_SCRATCH: u64 = 3;
-/// A busy machine may take so long to make a volume.
+/// The timeout for provisioning a volume, which allows for a busy machine.
 const PROVISION_LIMIT: Duration = Duration::from_secs(20);
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const NODES: &str = "/api/v1/nodes";
-/// A busy node may take so long for what it is asked.
+/// The timeout for a node to carry out a request, which allows for a busy node.
 const NODE_LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Working {
@@ -76,12 +76,12 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     })
 }
 
-/// The folder of what databases did.
+/// Returns the folder in which the databases log their actions.
 fn journal(cluster: &Cluster) -> Result<PathBuf> {
     Ok(std::path::absolute(cluster.folder().join("journal"))?)
 }
 
-/// Pods with volumes that live as long as they do.
+/// Keeps scaling the scratch Deployment, whose pods have ephemeral volumes, to random sizes.
 async fn come_and_go(masters: Vec<Kubeconfig>, mut random: Random, stopping: Rc<Cell<bool>>) {
     while !stopping.get() {
         let mut api = Api::new(random.pick(&masters).clone());
@@ -92,7 +92,7 @@ async fn come_and_go(masters: Vec<Kubeconfig>, mut random: Random, stopping: Rc<
     }
 }
 
-/// Returns as soon as a volume was made for a new claim, by what this master says: the claim is hardly bound yet.
+/// Returns as soon as this master shows a volume for a new claim, when the claim is probably not bound yet.
 pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     let list: Json = serde_json::from_slice(&api.get(VOLUMES, CALL_LIMIT).await?)?;
@@ -118,7 +118,7 @@ pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result
         .context("no volume was made")?
 }
 
-/// Nothing new runs on the node any more, and what ran there is deleted.
+/// Cordons the node and deletes its pods.
 pub async fn drain(cluster: &Cluster, node: usize) -> Result<()> {
     let name = &cluster.agents[node].name;
     let pods = format!("{PODS}?fieldSelector=spec.nodeName%3D{name}");
@@ -131,7 +131,7 @@ pub async fn drain(cluster: &Cluster, node: usize) -> Result<()> {
     .await
 }
 
-/// Every node may run pods again.
+/// Uncordons every node.
 pub async fn uncordon(cluster: &Cluster) -> Result<()> {
     asked(cluster, async |api| {
         for agent in &cluster.agents {
@@ -150,7 +150,7 @@ async fn cordon(api: &mut Api, node: &str, closed: bool) -> Result<()> {
         .map(drop)
 }
 
-/// Asks one master after the other until one has done it.
+/// Tries `ask` on one master after the other until it succeeds.
 pub async fn asked(cluster: &Cluster, ask: impl AsyncFn(&mut Api) -> Result<()>) -> Result<()> {
     let mut masters = (0..cluster.members.len()).cycle();
     until(NODE_LIMIT, async || {
@@ -169,7 +169,7 @@ pub fn kill_databases(cluster: &Cluster, node: usize) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the pods that come and go: a restore brings some back whose volumes are gone for good.
+/// Deletes the short-lived pods, because a restore brings back some whose volumes no longer exist.
 pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
     let pods = format!("{PODS}?labelSelector=app%3D{}", objects::SCRATCH);
     let delete = async |api: &mut Api| {
@@ -180,7 +180,7 @@ pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
     asked(cluster, delete).await
 }
 
-/// What databases say of themselves, a line for each step: what, node, pod, claim, value.
+/// Parses the databases' log. Each line has an action, a node, a pod, a claim and a value.
 pub fn read(journal: &str) -> Result<Vec<VolumeUse>> {
     let step = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();

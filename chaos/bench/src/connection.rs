@@ -22,15 +22,15 @@ pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: Arc<str>,
     token: Option<Arc<str>>,
-    /// The form of responses that is asked for.
+    /// The `Accept` header that requests on this connection send.
     pub accept: &'static str,
     accepts_gzip: bool,
 }
 
-/// What client-go accepts for built-in kinds.
+/// The `Accept` header that client-go sends for built-in kinds.
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf,application/json";
 
-/// Large windows, so that the client is not what is measured.
+/// The HTTP/2 flow control window. It is large, so that the client is not the bottleneck.
 const WINDOW: u32 = 16 << 20;
 
 impl Connection {
@@ -61,7 +61,7 @@ impl Connection {
         })
     }
 
-    /// The same connection for requests that accept another form of responses.
+    /// Returns a handle to the same connection whose requests accept `media_type`.
     pub fn accepting(&self, media_type: &'static str) -> Self {
         Self {
             accept: media_type,
@@ -69,7 +69,7 @@ impl Connection {
         }
     }
 
-    /// The same connection, asking for gzip as client-go does. Responses are returned as they come, not decoded.
+    /// Returns a handle to the same connection that accepts gzip, as client-go does. Responses are not decompressed.
     pub fn accepting_gzip(&self) -> Self {
         Self {
             accepts_gzip: true,
@@ -123,13 +123,13 @@ impl Connection {
         Ok(response.into_body())
     }
 
-    /// Sends and reads all of it; anything but success is an error.
+    /// Sends a request and returns the whole response body. Any status but success is an error.
     pub async fn call(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Bytes> {
         let reply = self.succeed(method, path, kind, body).await?;
         Ok(reply.collect().await?.to_bytes())
     }
 
-    /// Reads a response to its end and keeps none of it: to gather many long lists costs more than to serve them.
+    /// Returns the length of a response body without keeping it, because buffering many long lists costs more than serving them.
     pub async fn length(&self, path: &str) -> Result<usize> {
         let mut reply = self.succeed(Method::GET, path, "", Bytes::new()).await?;
         let mut length = 0;

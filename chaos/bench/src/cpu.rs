@@ -17,7 +17,7 @@ pub fn resident(pids: &[u32]) -> Result<u64> {
     Ok(sum(pids, "status", "VmRSS:")? * 1024)
 }
 
-/// The part of their resident memory that the kernel cannot reclaim, bytes.
+/// Returns the bytes of the processes' resident memory that the kernel cannot reclaim.
 pub fn anonymous(pids: &[u32]) -> Result<u64> {
     Ok(sum(pids, "status", "RssAnon:")? * 1024)
 }
@@ -38,7 +38,7 @@ fn sum(pids: &[u32], file: &str, key: &'static str) -> Result<u64> {
     pids.iter().map(of).sum()
 }
 
-/// Returns once the processes do almost nothing, or after a minute: what they do in the background has ended.
+/// Waits until the processes are almost idle, which means that their background work has ended, or for a minute at most.
 pub async fn at_rest(pids: &[u32]) -> Result<()> {
     let mut before = cpu_time(pids)?;
     for _ in 0..120 {

@@ -1,4 +1,4 @@
-//! Custom resources beside ConfigMaps of the same size: what it costs that a kind is defined and not built in.
+//! Compares custom resources with ConfigMaps of the same size, to measure the overhead of a CRD over a built-in kind.
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const THINGS: Kind = Kind {
     path: "/apis/bench.example.com/v1/namespaces/bench/things",
     object: thing,
 };
-/// Both kinds are measured in turns, since the pace of a machine changes.
+/// The number of rounds. The two kinds are measured alternately, because a machine's speed varies over time.
 const ROUNDS: usize = 4;
 const LISTS: usize = 25;
 const NOTHING: (f64, f64) = (0.0, 0.0);
@@ -62,8 +62,8 @@ pub async fn run(setting: &Setting) -> Result<()> {
     Ok(())
 }
 
-/// The row of custom resources, with that of ConfigMaps as its reference. Custom resources go first in each turn: what a server
-/// has yet to warm up counts against them.
+/// Measures custom resources and ConfigMaps, and returns the result for custom resources with ConfigMaps as its reference. Custom resources
+/// go first in each round, so that any warm-up of the server counts against them.
 async fn beside(measure: impl AsyncFn(Kind, usize) -> Result<Row>) -> Result<Row> {
     let mut custom = measure(THINGS, 0).await?;
     let mut built_in = measure(CONFIG_MAPS, 0).await?;

@@ -1,4 +1,4 @@
-//! Many definitions of custom resources, as large as operators bring them: how soon each is served, and what all cost the server.
+//! Benchmarks many CRDs as large as those that operators install: how soon each one is served, and what they all cost the server.
 
 pub mod folder;
 mod made;
@@ -20,15 +20,15 @@ use super::cpu::{at_rest, resident};
 use super::measure::{Row, print, run_all, timed};
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// Longer than this is a failure.
+/// The timeout for a CRD to be served or removed.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Between two questions whether something is served or gone.
+/// The interval between two polls of whether a CRD is served or removed.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// A CRD, ready to be sent.
 pub struct Crd {
     path: String,
-    /// Where its resources are served.
+    /// The URL path of the CRD's custom resources.
     resources: String,
     body: Bytes,
 }
@@ -129,12 +129,12 @@ impl Crd {
         connection.post(PATH, self.body.clone()).await.map(drop)
     }
 
-    /// Returns once its resources can be listed.
+    /// Waits until the CRD's custom resources can be listed.
     pub async fn served(&self, connection: &Connection) -> Result<()> {
         replies(connection, &self.resources, StatusCode::OK).await
     }
 
-    /// Returns once it is gone.
+    /// Deletes the CRD and waits until it is gone.
     pub async fn remove(&self, connection: &Connection) -> Result<()> {
         // It may not be there.
         let _ = connection
@@ -149,7 +149,7 @@ fn text<'a>(crd: &'a Value, field: &str) -> Result<&'a str> {
     value.with_context(|| format!("a definition has no {field}"))
 }
 
-/// Returns once a read is answered with this status.
+/// Polls `path` until a GET returns the status `wanted`.
 async fn replies(connection: &Connection, path: &str, wanted: StatusCode) -> Result<()> {
     let ask = async {
         loop {

@@ -20,7 +20,7 @@ pub struct Client {
     uris: Uris,
 }
 
-/// The methods that the load uses, parsed once.
+/// The URIs of the gRPC methods that the load uses, parsed once.
 #[derive(Clone)]
 struct Uris {
     put: Uri,
@@ -28,12 +28,15 @@ struct Uris {
     txn: Uri,
 }
 
-/// Large windows, so that the client is not what is measured.
+/// The HTTP/2 flow control window. It is large, so that the client is not the bottleneck.
 const WINDOW: u32 = 16 << 20;
 
 impl Client {
+    /// Connects to the server at `url` (`http://HOST:PORT`).
+    ///
     /// # Errors
-    /// Nobody listens at `url` (`http://HOST:PORT`), or not as HTTP/2.
+    ///
+    /// Fails if nothing listens there, or if the server does not speak HTTP/2.
     pub async fn connect(url: &str) -> Result<Self> {
         let address = url
             .strip_prefix("http://")
@@ -92,13 +95,13 @@ impl Client {
         self.call(&self.uris.txn, request).await
     }
 
-    /// What the member says of itself.
+    /// Returns the status that the member reports about itself.
     pub async fn status(&self) -> Result<pb::StatusResponse> {
         let request = pb::StatusRequest::default();
         self.unary("Maintenance/Status", &request).await
     }
 
-    /// Any unary method, e.g. `KV/Compact`.
+    /// Calls any unary method, such as `KV/Compact`.
     pub async fn unary<A: Message + Default>(
         &self,
         method: &str,
@@ -150,23 +153,23 @@ impl Client {
     }
 }
 
-/// Whether the member says of itself that it leads.
+/// Returns whether the status names the reporting member itself as the leader.
 pub fn says_it_leads(status: &pb::StatusResponse) -> bool {
     let own = status.header.as_ref().map_or(0, |header| header.member_id);
     status.leader == own && own != 0
 }
 
-/// A call's answers.
+/// The response stream of a gRPC call.
 pub struct Stream {
     body: RecvStream,
-    /// What has arrived and is not taken.
+    /// Bytes that were received but not yet decoded.
     buffer: Bytes,
-    /// Ends the call when dropped.
+    /// The request half of the stream. Dropping it ends the call.
     _requests: SendStream<Bytes>,
 }
 
 impl Stream {
-    /// The next message, none at the end.
+    /// Returns the next message, or `None` at the end of the stream.
     pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>> {
         loop {
             if let Some(message) = self.take()? {
@@ -205,7 +208,7 @@ impl Stream {
         Ok(Some(A::decode(message)?))
     }
 
-    /// Reads to the end; an error if the server says so there.
+    /// Reads the stream to its end, and returns an error if the server reports one there.
     async fn finish(&mut self) -> Result<()> {
         while let Some(data) = self.body.data().await {
             let data = data?;
@@ -227,7 +230,7 @@ pub fn frame(message: &impl Message) -> Bytes {
     out.freeze()
 }
 
-/// What the server says went wrong.
+/// Returns the gRPC error that the headers report, if any.
 fn failure(headers: &HeaderMap) -> Option<anyhow::Error> {
     let status = headers.get("grpc-status")?;
     if status == "0" {

@@ -1,4 +1,4 @@
-//! What a benchmark needs of a kubeconfig: server, CA, and a client certificate or token.
+//! The parts of a kubeconfig that a benchmark needs: server, CA, and a client certificate or token.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// How to reach an API server and who to be there.
+/// The address of an API server, and the credentials to use with it.
 #[derive(Debug, Clone)]
 pub struct Kubeconfig {
     pub host: String,
@@ -74,7 +74,7 @@ fn named<'a>(document: &'a Value, list: &str, name: &str) -> Result<&'a Value> {
     }
 }
 
-/// Either `NAME-data` in base64, or the file `NAME`.
+/// Returns the decoded base64 of the field `NAME-data`, or else the content of the file that the field `NAME` names.
 fn data(entry: &Value, name: &str) -> Result<Option<Vec<u8>>> {
     if let Some(encoded) = entry[format!("{name}-data")].as_str() {
         return Ok(Some(STANDARD.decode(encoded)?));

@@ -12,16 +12,16 @@ use super::{Connection, Kubeconfig, cpu};
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 pub struct Masters {
-    /// One for each master.
+    /// The kubeconfig of each master.
     pub configs: Vec<Kubeconfig>,
-    /// Of the masters and their children.
+    /// The process IDs of the masters and their children.
     pub pids: Vec<u32>,
     cluster: Loopback,
     folder: PathBuf,
 }
 
 impl Masters {
-    /// Returns once all are ready and at rest.
+    /// Starts `count` masters, and waits until all of them are ready and idle.
     pub async fn start(start: &Start, count: u8, data_dir: &Path) -> Result<Self> {
         std::fs::create_dir_all(data_dir)?;
         let log = data_dir.join(format!("{}.log", start.name));
@@ -43,7 +43,7 @@ impl Masters {
         })
     }
 
-    /// Also removes their data.
+    /// Stops the masters and removes their data.
     pub async fn stop(self) -> Result<()> {
         self.cluster.stop().await?;
         Ok(std::fs::remove_dir_all(&self.folder)?)

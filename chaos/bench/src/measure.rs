@@ -11,7 +11,7 @@ use hdrhistogram::Histogram;
 use super::connection::Connection;
 use super::cpu;
 
-/// What the server's processes have used.
+/// The resources that the server's processes have consumed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Used {
     pub cpu: Duration,
@@ -19,7 +19,7 @@ pub struct Used {
     pub written: u64,
 }
 
-/// What one measurement found.
+/// The result of one measurement.
 #[derive(Clone, Debug)]
 pub struct Row {
     pub name: &'static str,
@@ -27,8 +27,8 @@ pub struct Row {
     pub elapsed: Duration,
     pub used: Option<Used>,
     pub latency: Option<Histogram<u64>>,
-    /// What it is compared with, mostly upstream on a like machine: operations per second, CPU milliseconds per operation; 0
-    /// where unknown.
+    /// The reference values, usually upstream's on a similar machine: operations per second, and CPU milliseconds per operation. A value is
+    /// 0 if unknown.
     pub reference: (f64, f64),
 }
 
@@ -47,12 +47,12 @@ impl Row {
         Some(self.used?.written as f64 / 1000.0 / self.operations.max(1) as f64)
     }
 
-    /// The time within which this share of the operations was answered.
+    /// Returns the latency at the given quantile, in milliseconds.
     pub fn latency_ms(&self, quantile: f64) -> Option<f64> {
         Some(self.latency.as_ref()?.value_at_quantile(quantile) as f64 / 1000.0)
     }
 
-    /// Takes in another run of the same measurement.
+    /// Merges the results of another run of the same measurement into this row.
     pub fn include(&mut self, other: Row) -> Result<()> {
         self.operations += other.operations;
         self.elapsed += other.elapsed;
@@ -105,7 +105,7 @@ where
     Ok(latency)
 }
 
-/// The time that `work` takes, and what the server uses meanwhile.
+/// Runs `work`, and returns its result, its duration and the resources that the server consumed meanwhile.
 pub async fn timed<T>(
     pids: &[u32],
     work: impl Future<Output = Result<T>>,
@@ -121,7 +121,7 @@ pub async fn timed<T>(
     Ok((value, elapsed, (!pids.is_empty()).then_some(used)))
 }
 
-/// A value of a reference, unless it is not known.
+/// Returns a reference value, or `None` if it is 0, which stands for unknown.
 fn known(value: f64) -> Option<f64> {
     Some(value).filter(|f| *f > 0.0)
 }

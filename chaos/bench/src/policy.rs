@@ -1,5 +1,5 @@
-//! What validating admission policies cost a write: creates of one client, without them and with them. One policy costs less than
-//! a measurement scatters, hence there are several alike.
+//! Measures the overhead of validating admission policies: one client creates objects without and with the policies. Several similar
+//! policies are used, because the cost of one is below the measurement noise.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use super::webhook::{LABEL, creates};
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const POLICIES: usize = 20;
 
-/// Both rows.
+/// Runs the benchmark, and returns the results without and with the policies.
 pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
     let connection = &setting.connections[0];
     remove(connection).await;

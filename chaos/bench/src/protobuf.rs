@@ -1,4 +1,4 @@
-//! The same reads in protobuf form, which Go clients ask for.
+//! Repeats the read benchmarks in protobuf, which Go clients request.
 
 use std::time::Instant;
 
@@ -10,7 +10,7 @@ use super::measure::Row;
 
 const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// The setting with connections that accept protobuf alone.
+/// Returns a copy of the setting whose connections accept only protobuf.
 pub fn setting(json: &Setting) -> Setting {
     let connections = json.connections.iter();
     Setting {
@@ -20,7 +20,7 @@ pub fn setting(json: &Setting) -> Setting {
     }
 }
 
-/// Reads what `create` left.
+/// Measures protobuf reads of the objects that the `create` benchmark has left.
 pub async fn run(json: &Setting) -> Result<Vec<Row>> {
     let setting = setting(json);
     let start = Instant::now();

@@ -15,9 +15,9 @@ use super::watch_events::WatchEvents;
 
 const NODES: &str = "/api/v1/nodes";
 const PODS: &str = "/api/v1/namespaces/bench/pods";
-/// Fewer pods a second than this are a failure.
+/// The lowest acceptable scheduling rate, in pods per second.
 const SLOWEST: usize = 100;
-/// Every run may take so long.
+/// The part of a run's timeout that does not depend on the number of pods.
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(setting: &Setting) -> Result<Row> {
@@ -70,7 +70,7 @@ pub async fn run(setting: &Setting) -> Result<Row> {
     })
 }
 
-/// What is read of an event. To build all of it would take the client a tenth of the machine.
+/// The few fields of a watch event that the benchmark reads. Parsing the whole event would cost the client a tenth of the machine's CPU.
 #[derive(Deserialize)]
 struct Event {
     object: Pod,
@@ -93,7 +93,7 @@ struct Spec {
     node_name: Option<String>,
 }
 
-/// Reads the watch until so many different pods have a node.
+/// Reads the watch until `pods` distinct pods are bound to a node.
 async fn count_bound(response: hyper::Response<hyper::body::Incoming>, pods: usize) -> Result<()> {
     let mut bound = std::collections::HashSet::new();
     let mut events = WatchEvents::new(response);

@@ -30,7 +30,7 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
     rows
 }
 
-/// `all` has the rows of each round of each server.
+/// Prints the comparison of the servers. `all` holds the rows of each round of each server.
 fn print(servers: &[Start], all: &[Vec<Vec<Row>>]) {
     let mut table = table([
         "",

@@ -18,16 +18,17 @@ const CHANGES: usize = 200;
 /// Watch streams per connection: servers commonly allow 100 to 250 streams.
 const STREAMS: usize = 100;
 
-/// Tells the events of a stream apart, whose pieces may end anywhere.
+/// Finds the event boundaries in a watch stream, whose chunks may end anywhere.
 #[derive(Default)]
 struct Events {
-    /// Of a protobuf frame: the bytes of its length so far, and those of the frame that are still to come.
+    /// The bytes of the current protobuf frame's length prefix that have arrived so far. The field `rest` counts the bytes of the frame
+    /// that are still to come.
     length: Vec<u8>,
     rest: usize,
 }
 
 impl Events {
-    /// How many events end in a piece.
+    /// Returns the number of events that end in this chunk of the stream.
     fn count(&mut self, mut piece: &[u8], is_protobuf: bool) -> usize {
         if !is_protobuf {
             // Each event is one line.
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_counted_wherever_pieces_end() {
+    fn frames_are_counted_regardless_of_chunk_boundaries() {
         let stream = b"\0\0\0\x02ab\0\0\0\x05\0\0\0\x01c";
         for cut in 0..stream.len() {
             let mut events = Events::default();

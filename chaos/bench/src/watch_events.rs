@@ -30,7 +30,8 @@ impl WatchEvents {
             .context("unexpected watch event")
     }
 
-    /// The same for protobuf, where four bytes with its length precede each event.
+    /// Returns the next event of a protobuf watch, where a four-byte length precedes each event, or `None` once the server has ended the
+    /// watch.
     pub async fn next_protobuf<T: prost::Message + Default>(&mut self) -> Result<Option<T>> {
         let frame = self
             .take(|buffer| Some(4 + u32::from_be_bytes(*buffer.first_chunk()?) as usize))
@@ -41,7 +42,7 @@ impl WatchEvents {
             .context("unexpected watch event")
     }
 
-    /// `length` gives that of the buffer's first event, once it is known.
+    /// Returns the bytes of the next event. `length` returns the length of the buffer's first event, once enough of it has arrived.
     async fn take(&mut self, length: fn(&[u8]) -> Option<usize>) -> Result<Option<Bytes>> {
         loop {
             if let Some(length) = length(&self.buffer).filter(|length| *length <= self.buffer.len())

@@ -1,5 +1,5 @@
-//! What one validating webhook costs a write: creates of one client, without it and with it. The webhook is an HTTPS server of
-//! this process, on the loopback, that allows everything.
+//! Measures the overhead of one validating webhook: one client creates objects without and with the webhook. The webhook is an HTTPS server
+//! in this process, on loopback, that allows everything.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -28,12 +28,12 @@ use super::measure::{Row, run_all, timed};
 const CONFIGURATIONS: &str =
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 const NAME: &str = "bench";
-/// Says on an object what it is for.
+/// The label key that says what a benchmark object is for.
 pub(super) const LABEL: &str = "bench";
-/// Objects that the webhook is asked about.
+/// The label value of objects that match the webhook.
 const MATCHED: &str = "asked";
 
-/// Both rows.
+/// Runs the benchmark, and returns the results without and with the policies.
 pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let port = listener.local_addr()?.port();
@@ -62,7 +62,7 @@ async fn remove(connection: &Connection) {
         .await;
 }
 
-/// Creates of one client, of objects with a label.
+/// Measures one client that creates objects with the given label.
 pub(super) async fn creates(
     setting: &Setting,
     name: &'static str,
@@ -113,7 +113,7 @@ fn configuration(port: u16, ca_bundle: &str) -> Value {
     })
 }
 
-/// A certificate for the loopback, as a server shows it and as a `caBundle` holds it.
+/// Generates a self-signed certificate for loopback, and returns a TLS acceptor that serves it and the matching `caBundle`.
 fn certificate() -> Result<(TlsAcceptor, String)> {
     let key = KeyPair::generate()?;
     let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()])?.self_signed(&key)?;

@@ -1,4 +1,4 @@
-//! The calls themselves: each stands before the C library's, asks the kernel, and records what has changed.
+//! The intercepted C library functions. Each one makes the system call itself and records what has changed.
 
 use std::ffi::{CStr, CString};
 use std::os::raw::{c_char, c_int, c_long, c_uint, c_void};
@@ -13,7 +13,7 @@ pub fn raw_open(at: c_int, path: &CStr, flags: c_int, mode: c_uint) -> c_int {
     opened as c_int
 }
 
-/// Writes all of it.
+/// Writes all of `bytes` to the descriptor, and returns whether that succeeded.
 pub fn raw_write(fd: c_int, mut bytes: &[u8]) -> bool {
     while !bytes.is_empty() {
         // SAFETY: the bytes live as long as the call.
@@ -50,12 +50,12 @@ fn size(fd: c_int) -> u64 {
     found.map_or(0, |found| u64::try_from(found.st_size).unwrap_or(0))
 }
 
-/// The kernel's answer as the C library's type.
+/// Converts the return value of a system call to the C library's `int`.
 fn int(returned: c_long) -> c_int {
     returned as c_int
 }
 
-/// An absolute path, whatever it was given from.
+/// Resolves `path` against the directory descriptor `at`. An absolute path, or one that is relative to `AT_FDCWD`, is returned unchanged.
 fn absolute(at: c_int, path: &CStr) -> Option<CString> {
     if at == libc::AT_FDCWD || path.to_bytes().starts_with(b"/") {
         return Some(path.to_owned());
@@ -105,24 +105,33 @@ fn open_at(at: c_int, given: &CStr, flags: c_int, mode: c_uint) -> c_int {
     fd
 }
 
+/// Intercepts the C library's `open`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open(given: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.
     open_at(libc::AT_FDCWD, unsafe { path(given) }, flags, mode)
 }
 
+/// Intercepts the C library's `open64`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open64(given: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.
     open_at(libc::AT_FDCWD, unsafe { path(given) }, flags, mode)
 }
 
+/// Intercepts the C library's `openat`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat(
     at: c_int,
@@ -134,8 +143,11 @@ pub unsafe extern "C" fn openat(
     open_at(at, unsafe { path(given) }, flags, mode)
 }
 
+/// Intercepts the C library's `openat64`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn openat64(
     at: c_int,
@@ -147,8 +159,11 @@ pub unsafe extern "C" fn openat64(
     open_at(at, unsafe { path(given) }, flags, mode)
 }
 
+/// Intercepts the C library's `close`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn close(fd: c_int) -> c_int {
     set_traced(fd, 0);
@@ -169,7 +184,7 @@ fn record_write(trace: &Trace, inode: u64, offset: u64, bytes: &[u8]) {
     });
 }
 
-/// Where `write` puts its bytes.
+/// Returns the file offset at which the next `write` to the descriptor will store its bytes.
 fn position(fd: c_int) -> u64 {
     // SAFETY: the kernel checks the descriptor.
     let flags = unsafe { libc::syscall(libc::SYS_fcntl, fd, libc::F_GETFL) };
@@ -181,8 +196,11 @@ fn position(fd: c_int) -> u64 {
     u64::try_from(at).unwrap_or(0)
 }
 
+/// Intercepts the C library's `write`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize {
     // SAFETY: the caller's promise.
@@ -200,8 +218,11 @@ pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) ->
     written
 }
 
+/// Intercepts the C library's `pwrite64`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite64(
     fd: c_int,
@@ -223,8 +244,11 @@ pub unsafe extern "C" fn pwrite64(
     written
 }
 
+/// Intercepts the C library's `pwrite`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite(
     fd: c_int,
@@ -236,10 +260,11 @@ pub unsafe extern "C" fn pwrite(
     unsafe { pwrite64(fd, bytes, count, offset) }
 }
 
-/// Each buffer by itself, as if the kernel had taken only the first: whoever calls this must be ready for that.
+/// Intercepts `writev`. For a traced file it writes only the first non-empty buffer, a short write that every caller must handle.
 ///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn writev(fd: c_int, buffers: *const libc::iovec, count: c_int) -> isize {
     if traced(fd).is_none() {
@@ -256,8 +281,11 @@ pub unsafe extern "C" fn writev(fd: c_int, buffers: *const libc::iovec, count: c
     }
 }
 
+/// Intercepts the C library's `ftruncate64`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate64(fd: c_int, size: i64) -> c_int {
     // SAFETY: the kernel checks the descriptor.
@@ -273,16 +301,22 @@ pub unsafe extern "C" fn ftruncate64(fd: c_int, size: i64) -> c_int {
     done
 }
 
+/// Intercepts the C library's `ftruncate`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate(fd: c_int, size: i64) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { ftruncate64(fd, size) }
 }
 
+/// Intercepts the C library's `fallocate64`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: i64, len: i64) -> c_int {
     // SAFETY: the kernel checks the descriptor.
@@ -307,18 +341,22 @@ pub unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: i64, len: i
     done
 }
 
+/// Intercepts the C library's `fallocate`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fallocate(fd: c_int, mode: c_int, offset: i64, len: i64) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { fallocate64(fd, mode, offset, len) }
 }
 
-/// The error's number, not -1.
+/// Intercepts the C library's `posix_fallocate64`. On failure it returns the error number, not -1.
 ///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate64(fd: c_int, offset: i64, len: i64) -> c_int {
     // SAFETY: the caller's promise.
@@ -329,15 +367,19 @@ pub unsafe extern "C" fn posix_fallocate64(fd: c_int, offset: i64, len: i64) -> 
     }
 }
 
+/// Intercepts the C library's `posix_fallocate`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn posix_fallocate(fd: c_int, offset: i64, len: i64) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { posix_fallocate64(fd, offset, len) }
 }
 
-/// A sync of a file of the folder: what was recorded before it began is on the disk once it has ended.
+/// Makes the sync system call `call`, and records its start and end if the file is in the traced folder. Changes that were recorded before
+/// the start are durable after the end.
 fn sync(fd: c_int, call: c_long) -> c_int {
     // SAFETY: the kernel checks the descriptor.
     let ask = || int(unsafe { libc::syscall(call, fd) });
@@ -360,15 +402,21 @@ fn sync(fd: c_int, call: c_long) -> c_int {
     done
 }
 
+/// Intercepts the C library's `fsync`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     sync(fd, libc::SYS_fsync)
 }
 
+/// Intercepts the C library's `fdatasync`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(fd, libc::SYS_fdatasync)
@@ -401,8 +449,11 @@ fn rename_at(from_at: c_int, from: &CStr, to_at: c_int, to: &CStr, flags: c_uint
     done
 }
 
+/// Intercepts the C library's `rename`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let here = libc::AT_FDCWD;
@@ -411,8 +462,11 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
     rename_at(here, from, here, to, 0)
 }
 
+/// Intercepts the C library's `renameat`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn renameat(
     from_at: c_int,
@@ -440,24 +494,33 @@ fn unlink_at(at: c_int, given: &CStr, flags: c_int) -> c_int {
     done
 }
 
+/// Intercepts the C library's `unlink`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn unlink(given: *const c_char) -> c_int {
     // SAFETY: the caller's promise.
     unlink_at(libc::AT_FDCWD, unsafe { path(given) }, 0)
 }
 
+/// Intercepts the C library's `unlinkat`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn unlinkat(at: c_int, given: *const c_char, flags: c_int) -> c_int {
     // SAFETY: the caller's promise.
     unlink_at(at, unsafe { path(given) }, flags)
 }
 
+/// Intercepts the C library's `rmdir`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rmdir(given: *const c_char) -> c_int {
     // SAFETY: the caller's promise.
@@ -483,16 +546,22 @@ fn mkdir_at(at: c_int, given: &CStr, mode: c_uint) -> c_int {
     done
 }
 
+/// Intercepts the C library's `mkdir`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mkdir(given: *const c_char, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.
     mkdir_at(libc::AT_FDCWD, unsafe { path(given) }, mode)
 }
 
+/// Intercepts the C library's `mkdirat`.
+///
 /// # Safety
-/// As the system call.
+///
+/// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn mkdirat(at: c_int, given: *const c_char, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.

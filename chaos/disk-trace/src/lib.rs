@@ -1,11 +1,13 @@
-//! What one process asks of its disk: loaded by `LD_PRELOAD`, it records each change below one folder, in order, and each
-//! sync with its beginning and its end. From the record, states can be made in which the disk may be after a loss of power.
+//! Traces the disk writes of one process. Loaded by `LD_PRELOAD`, this library records each change below one folder, in order, and the
+//! start and end of each sync. The trace is used to construct the states in which a power loss may leave the disk.
 //!
-//! `DISK_TRACE_FOLDER` names the folder, an absolute path that exists, and `DISK_TRACE_FILE` the record, which is
-//! appended to. Without them nothing is recorded. Once there is a file of the record's name and `.end`, the process ends
-//! as by a kill, but never between a change and its record. `record` has the format. What is not seen: shared mappings, C streams
-//! (`fopen`), copies made by the kernel, descriptors that were duplicated or inherited. A reader must compare what
-//! follows from the record with the folder. Must not know whose disk it is.
+//! `DISK_TRACE_FOLDER` names the folder, an absolute path that exists, and `DISK_TRACE_FILE` names the trace file, which is appended to.
+//! Without them nothing is recorded. Once a file with the trace file's name plus `.end` exists, the process ends as if killed, but never
+//! between a change and its record. The module `record` defines the format.
+//!
+//! The trace misses shared mappings, C streams (`fopen`), copies made by the kernel, and duplicated or inherited descriptors. A reader must
+//! therefore compare the replayed trace with the folder.
+//! Must not know which program it is loaded into.
 #![allow(unsafe_code)]
 
 mod calls;
@@ -18,24 +20,25 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use record::Record;
 
-/// Descriptors from here on are not looked at.
+/// The number of file descriptors that are tracked. Higher descriptors are ignored.
 const DESCRIPTORS: usize = 1 << 16;
 
-/// The inode that each descriptor of the folder is of; 0 for all others.
+/// The inode behind each file descriptor that is open in the traced folder, or 0 for any other descriptor.
 static INODES: [AtomicU64; DESCRIPTORS] = [const { AtomicU64::new(0) }; DESCRIPTORS];
 
-/// What is recorded, and where.
+/// The state of the tracer: which folder is traced, and which file receives the records.
 struct Trace {
-    /// Without a slash at its end.
+    /// The path of the traced folder, without a trailing slash.
     folder: Vec<u8>,
     file: c_int,
-    /// Ends the process when it is there.
+    /// The path of the marker file whose existence makes the process exit.
     end: CString,
-    /// Syncs that have begun.
+    /// The number of syncs that have started.
     syncs: u64,
 }
 
-/// None if nothing is to be recorded. Whoever holds it makes the call that is recorded, so that records have its order.
+/// Locks and returns the tracer, or `None` if tracing is off. The caller makes its system call under the lock, so that the records have the
+/// order of the calls.
 fn trace() -> Option<MutexGuard<'static, Trace>> {
     static TRACE: OnceLock<Option<Mutex<Trace>>> = OnceLock::new();
     let trace = TRACE.get_or_init(Trace::begin).as_ref()?;
@@ -73,7 +76,7 @@ impl Trace {
         Some(Mutex::new(trace))
     }
 
-    /// A process that cannot be recorded must not go on: its record would be wrong.
+    /// Appends a record to the trace file. Aborts the process if that fails, because the trace would be wrong.
     fn write(&self, record: &Record<'_>) {
         let bytes = record.encode();
         if !calls::raw_write(self.file, &bytes) {
@@ -81,7 +84,7 @@ impl Trace {
         }
     }
 
-    /// The folder's inode and the name in it, if the path is below what is recorded.
+    /// Returns the inode of the parent folder and the file name, if the path is below the traced folder.
     fn place<'a>(&self, path: &'a CStr) -> Option<(u64, &'a [u8])> {
         let bytes = path.to_bytes();
         let below = bytes.strip_prefix(self.folder.as_slice())?;
@@ -93,7 +96,7 @@ impl Trace {
     }
 }
 
-/// The inode, if the descriptor is one of the folder's.
+/// Returns the descriptor's inode, if the descriptor is open in the traced folder.
 fn traced(fd: c_int) -> Option<u64> {
     let slot = INODES.get(usize::try_from(fd).ok()?)?;
     match slot.load(Ordering::Acquire) {
@@ -108,10 +111,11 @@ fn set_traced(fd: c_int, inode: u64) {
     }
 }
 
-/// A path of a caller.
+/// Borrows a path argument of an intercepted call as a `CStr`.
 ///
 /// # Safety
-/// It ends with a zero, as for the system call, and outlives the use.
+///
+/// `path` must be NUL-terminated, as for the system call, and must outlive the returned reference.
 unsafe fn path<'a>(path: *const c_char) -> &'a CStr {
     // SAFETY: the caller's promise.
     unsafe { CStr::from_ptr(path) }

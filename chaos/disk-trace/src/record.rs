@@ -1,43 +1,45 @@
-//! The format of the record: for each, its length without these four bytes, its kind, then its parts. Numbers are little
-//! endian: a length of four bytes, all others of eight. Bytes at the end go to the end of the record.
+//! The format of the trace file. Each record consists of its length (excluding the four bytes of the length itself), its kind and its
+//! fields. Numbers are little endian: the length has four bytes, and all other numbers have eight. A final byte string extends to the end
+//! of the record.
 
-/// One change or one end of a sync. Inodes name files and folders; one that is created may have had another's number.
+/// One file system change, or the start or end of a sync. Inode numbers identify files and folders; a new file may reuse the number of a
+/// deleted one.
 pub enum Record<'a> {
-    /// 0: the process begins, with this folder.
+    /// Kind 0: the process has started, and traces this folder.
     Root { folder: u64 },
-    /// 1: in `folder` there is now an empty file by this name.
+    /// Kind 1: an empty file with this name was created in `folder`.
     File {
         folder: u64,
         inode: u64,
         name: &'a [u8],
     },
-    /// 2: likewise a folder.
+    /// Kind 2: an empty folder with this name was created in `folder`.
     Folder {
         folder: u64,
         inode: u64,
         name: &'a [u8],
     },
-    /// 3: bytes at a place in a file.
+    /// Kind 3: bytes were written at an offset in a file.
     Write {
         inode: u64,
         offset: u64,
         bytes: &'a [u8],
     },
-    /// 4: likewise so many zeros.
+    /// Kind 4: `len` zero bytes were written at an offset in a file.
     Zeros { inode: u64, offset: u64, len: u64 },
-    /// 5: a file has this size now; what is added is zero.
+    /// Kind 5: a file was resized to `size`. Added bytes are zero.
     Size { inode: u64, size: u64 },
-    /// 6: a name is gone.
+    /// Kind 6: a name was removed from `folder`.
     Remove { folder: u64, name: &'a [u8] },
-    /// 7: a name is another now, and what had that is gone. The old name ends with a zero.
+    /// Kind 7: an entry was renamed, replacing any entry that had the new name. The old name is NUL-terminated.
     Rename {
         from: u64,
         to: u64,
         names: (&'a [u8], &'a [u8]),
     },
-    /// 8: a sync begins; these are numbered from 1 in each process.
+    /// Kind 8: a sync has started. Syncs are numbered from 1 in each process.
     SyncBegins { inode: u64, number: u64 },
-    /// 9: it has succeeded.
+    /// Kind 9: the sync with this number has succeeded.
     SyncEnds { inode: u64, number: u64 },
 }
 

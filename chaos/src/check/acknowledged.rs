@@ -1,4 +1,4 @@
-//! Writes that were acknowledged against what watchers saw, where the store's own history is not to be had.
+//! Checks acknowledged writes against the events that watchers saw, for runs in which the store's own history is not available.
 
 use std::collections::{HashMap, HashSet};
 
@@ -59,7 +59,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn watchers_see_what_was_acknowledged() {
+    fn watchers_must_see_each_acknowledged_write_exactly_once() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         check(&Story::new().put("a", "1", 5).event("a", "1", 5), "");
         check(&Story::new().lost_put("a", "1"), "");

@@ -8,7 +8,7 @@ use crate::history::History;
 
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// None if the cluster had no such addresses.
+/// Checks the holders of the announced addresses. Returns `None` if the cluster announced no addresses.
 pub fn verdict(history: &History) -> Option<Verdict> {
     let promise =
         "no address has two holders for longer than 5 s, and each has a holder at the end";

@@ -1,4 +1,4 @@
-//! Members at the end of a run: all there, all of one mind.
+//! Checks that, at the end of a run, all members are present and agree on their hash and history.
 
 use super::Findings;
 use crate::history::History;
@@ -36,7 +36,7 @@ mod tests {
     use crate::history::{History, MemberEnd};
 
     #[test]
-    fn members_are_of_one_mind() {
+    fn members_must_agree_on_hash_and_history() {
         let member = |name: &str, hash, events| MemberEnd {
             name: name.to_owned(),
             hash,

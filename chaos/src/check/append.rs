@@ -1,11 +1,11 @@
-//! Lists that only grow: whatever was seen of one is the beginning of its end, and nothing acknowledged is missing in it.
+//! Checks append-only lists: every read returns a prefix of the final list, and no acknowledged element is missing.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::Findings;
 use crate::history::{Call, History, Key, Nanos, Operation, Space};
 
-/// What became of one element: when it was asked for, and when that was acknowledged.
+/// The append of one list element: the operation that requested it, and when it was acknowledged.
 struct Append<'a> {
     operation: &'a Operation,
     acknowledged: Option<Nanos>,
@@ -14,7 +14,7 @@ struct Append<'a> {
 #[derive(Default)]
 struct List<'a> {
     appends: HashMap<&'a str, Append<'a>>,
-    /// What was read: when the read began and ended, and whether it may be old.
+    /// Each read of the list: its operation, which has its start, its end and whether it may be stale, and the value that it returned.
     reads: Vec<(&'a Operation, &'a str)>,
     end: &'a str,
 }
@@ -135,7 +135,7 @@ mod tests {
     use crate::history::Space;
 
     #[test]
-    fn lists_only_grow() {
+    fn list_reads_must_be_prefixes_and_acknowledged_appends_must_persist() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::of(Space::List).put("a", "1", 2).event("a", "1", 2);

@@ -1,4 +1,4 @@
-//! Where a majority runs all the time, no client waits longer than a change of leader takes.
+//! Checks availability: while a quorum is always running, no client waits longer than a leader election takes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ mod tests {
     use crate::history::{Call, Operation, Outcome};
 
     #[test]
-    fn rejections_in_a_row_add_up() {
+    fn consecutive_failed_calls_count_as_one_outage() {
         let call = |&(invoke, done, is_answered): &(u64, u64, bool)| Operation {
             client: 0,
             member: 0,

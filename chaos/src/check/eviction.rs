@@ -1,4 +1,5 @@
-//! Eviction: a node that runs short evicts pods in upstream's order and no more than it must, and works again afterwards.
+//! Checks eviction: a node under resource pressure evicts pods in upstream's order, evicts no more than it must, and works again
+//! afterwards.
 
 use super::Findings;
 use crate::history::{Exhaustion, History};
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_ranking_or_the_kernel_ends_pods() {
+    fn pods_may_only_be_evicted_in_ranking_order_or_oom_killed() {
         let names = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         for (evicted, was_oom_killed, harmed, failure, want) in [
             ("low hog", false, "", None, ""),

@@ -1,4 +1,4 @@
-//! The fence: a write that requires its author's leadership is in history only while that leadership lasted.
+//! Checks fencing: a write that is conditional on its author's leadership is in the history only while that leadership lasted.
 
 use std::collections::HashMap;
 
@@ -51,7 +51,7 @@ mod tests {
     use crate::history::{Key, Space};
 
     #[test]
-    fn who_led_once_does_not_write_later() {
+    fn fenced_write_by_a_deposed_leader_is_a_violation() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let leader = Key::new(Space::Leader, u32::from(b'l'), 0);
         let start = || {

@@ -1,29 +1,28 @@
-//! Leases: a key stays as long as its lease was promised, goes when nobody asks for more, and all keys of a lease go
-//! together.
+//! Checks leases: a key exists for at least its lease's TTL, it is deleted when the lease is not renewed, and all keys of a lease are
+//! deleted together.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Findings;
 use crate::history::{Call, History, Key, Nanos, Operation, Outcome};
 
-/// How much longer than promised a lease may last at the end of a run, when the cluster is whole: a new leader gives
-/// each lease its whole time again.
+/// How long a lease may outlive its TTL at the end of a run, when the cluster is healthy. A new leader restarts the full TTL of each lease.
 const GRACE: Nanos = 20_000_000_000;
 const SECOND: Nanos = 1_000_000_000;
 
 #[derive(Default)]
 struct Lease {
-    /// Promises: when they were asked for and answered, and how long they are.
+    /// Each grant or renewal of the lease: the time of the request, the time of the response, and the TTL.
     promises: Vec<(Nanos, Nanos, Nanos)>,
-    /// When its end was first asked for.
+    /// The time of the first request to revoke the lease.
     revoked: Option<Nanos>,
-    /// When something that may have renewed it ended last.
+    /// The end time of the last call that may have renewed the lease.
     touched: Nanos,
     longest: Nanos,
 }
 
 impl Lease {
-    /// Before when it must not end, by promises that were answered before `time`.
+    /// Returns the earliest time at which the lease may expire, given the grants and renewals that were acknowledged before `time`.
     fn due(&self, time: Nanos) -> Nanos {
         let made = self
             .promises
@@ -106,7 +105,7 @@ fn leases(history: &History) -> BTreeMap<i64, Lease> {
     leases
 }
 
-/// Which lease's end took a key away at a revision; each end takes all.
+/// Checks that the end of a lease deletes all its keys at once. Returns the lease whose end deleted each key at each revision.
 fn together(history: &History, findings: &mut Findings) -> HashMap<(Key, i64), i64> {
     let mut ends = HashMap::new();
     let mut keys: BTreeMap<i64, BTreeSet<Key>> = BTreeMap::new();
@@ -144,7 +143,7 @@ fn together(history: &History, findings: &mut Findings) -> HashMap<(Key, i64), i
     ends
 }
 
-/// Keys whose lease ended long before the run did.
+/// Reports keys that still exist although their lease expired long before the end of the run.
 fn stays(history: &History, leases: &BTreeMap<i64, Lease>, findings: &mut Findings) {
     let mut last: BTreeMap<Key, Option<i64>> = BTreeMap::new();
     for event in &history.events {

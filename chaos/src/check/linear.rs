@@ -1,7 +1,7 @@
-//! Linearizability of registers, pairs and lists: each object is searched by itself.
+//! Checks the linearizability of registers, pairs and lists. Each object is searched separately.
 //!
-//! Values are unique, so a call without a response whose value nobody ever saw can be left out: whatever it did, nothing
-//! tells it from never having happened. One whose value was seen has happened, before whoever saw it was answered.
+//! Values are unique, so an unanswered write whose value was never read can be left out: it cannot be distinguished from a write that never
+//! happened. An unanswered write whose value was read took effect before that read returned.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -49,7 +49,7 @@ fn first_key(transaction: &Transaction) -> Option<Key> {
     written.or_else(|| transaction.reads.first().copied())
 }
 
-/// The object's values by number; 0 is that of no value.
+/// Assigns a number to each value of an object. The number 0 stands for no value.
 #[derive(Default)]
 struct Values(HashMap<Value, u32>);
 
@@ -61,7 +61,7 @@ impl Values {
     }
 }
 
-/// The steps, and of which operation each is.
+/// Converts operations to search steps, and returns the steps with the index of each step's operation.
 fn steps(operations: &[&Operation]) -> (Vec<Step>, Vec<usize>) {
     let mut values = Values::default();
     let mut all: Vec<Step> = operations
@@ -150,7 +150,7 @@ mod tests {
     const BAD: &str = "no order of the calls";
 
     #[test]
-    fn responses_must_have_an_order() {
+    fn responses_must_be_explained_by_a_linear_order() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
         check(&start().read("a", Some("1"), 2), "");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_answered_may_have_happened() {
+    fn unanswered_write_may_have_taken_effect() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2).lost_put("a", "2");
         check(&start().read("a", Some("1"), 2), "");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_part_of_the_order() {
+    fn compare_and_swap_conditions_must_fit_the_linear_order() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
         check(
@@ -249,9 +249,9 @@ mod tests {
         );
     }
 
-    /// Many calls at once, of which most orders are wrong: the memory of failures is needed.
+    /// With many concurrent calls, most orders are wrong, so the search finishes only if it memoizes failed states.
     #[test]
-    fn wide_histories_are_decided() {
+    fn histories_with_many_concurrent_calls_are_decided() {
         let mut story = Story::new();
         for number in 0..14 {
             story = story.put("a", &number.to_string(), 2).at(10, 1000);

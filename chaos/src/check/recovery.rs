@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::Findings;
 use crate::history::{History, Noticed};
 
-/// After the last fault, all pods reach each other and a new one has started.
+/// The time after the last fault within which all pods must reach each other and a new pod must start.
 pub const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
-/// A fault that a machine can see shows in its health, unless it is repaired by then.
+/// The time within which a fault that a machine can detect must show in its health checks, or be repaired.
 pub const HEALTH_LIMIT: Duration = Duration::from_secs(10);
 
 pub fn check(history: &History) -> Findings {
@@ -38,7 +38,7 @@ mod tests {
     use crate::history::{Recovery, Symptom};
 
     #[test]
-    fn late_counts_as_never() {
+    fn late_recovery_or_detection_is_a_violation() {
         let (at, seconds) = (Duration::ZERO, Duration::from_secs);
         let healthy = Noticed::Not {
             health: "ok".into(),

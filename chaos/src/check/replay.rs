@@ -1,5 +1,5 @@
-//! Returns against the store's own history: every acknowledged write is in it, at its revision, and once; nothing is in
-//! it that nobody asked for; every read shows the state at the revision that it names.
+//! Checks responses against the store's own history. Every acknowledged write is in the history exactly once, at its revision; the history
+//! has no write that no client requested; and every read shows the state at the revision that it reports.
 
 use std::collections::{HashMap, HashSet};
 
@@ -40,7 +40,7 @@ pub fn check(history: &History) -> Findings {
     findings
 }
 
-/// History by itself: revisions follow each other, versions count.
+/// Checks the internal consistency of the history: revisions are consecutive, and each key's version counts up.
 fn shape(events: &[Event], findings: &mut Findings) {
     let mut before: HashMap<Key, (i64, i64)> = HashMap::new();
     let mut last = None;
@@ -95,7 +95,7 @@ fn written(operation: &Operation, revision: i64, states: &States, findings: &mut
     }
 }
 
-/// Values are unique, so that each put in history has the one call that asked for it.
+/// Checks that each put in the history was requested by exactly one call. Values are unique, so the value identifies the call.
 fn asked_for(history: &History, findings: &mut Findings) {
     let mut calls: HashMap<(Key, &str), &Operation> = HashMap::new();
     for operation in &history.operations {
@@ -139,7 +139,7 @@ mod tests {
     use super::check;
 
     #[test]
-    fn what_was_acknowledged_must_be_in_history() {
+    fn acknowledged_writes_must_be_in_the_history() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let good = Story::new()
             .put("a", "1", 2)

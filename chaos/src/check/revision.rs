@@ -1,4 +1,4 @@
-//! Revisions and time: a response that may not be old is at least as new as every response that came before its call began.
+//! Checks revisions against real time: a linearizable response is at least as new as every response that arrived before its call began.
 
 use super::Findings;
 use crate::history::{History, Nanos};

@@ -1,6 +1,6 @@
-//! Wing and Gong's search for one order of calls that explains all answers, with Lowe's memory of what failed before.
+//! Wing and Gong's search for an order of calls that explains all responses, with Lowe's memoization of failed states.
 //!
-//! It knows one object of at most two keys, whose values are numbers (0: no such key), and nothing of a store.
+//! The model is one object of at most two keys, whose values are numbers (0 for a missing key). It knows nothing of a store.
 
 use std::collections::HashSet;
 
@@ -10,22 +10,22 @@ use crate::history::Nanos;
 
 pub type State = [u32; 2];
 
-/// One call at the object.
+/// One call on the object under test.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub invoke: Nanos,
-    /// `None`: not answered; it may take effect at any time from then on, or never.
+    /// The time of the response. With `None`, the call was not answered, and may take effect at any time after its start, or never.
     pub done: Option<Nanos>,
     pub conditions: Vec<(usize, u32)>,
     pub writes: Vec<(usize, u32)>,
-    /// What was seen if it did not write.
+    /// The slots and values that the call read, if it did not write.
     pub reads: Vec<(usize, u32)>,
-    /// Whether the conditions held; of no meaning without a response.
+    /// Whether the call's conditions held. This is meaningless if the call got no response.
     pub succeeded: bool,
 }
 
 impl Step {
-    /// The state after it, if it could have happened in this one.
+    /// Returns the state after this step, or `None` if the step cannot have happened in `state`.
     fn apply(&self, state: State) -> Option<State> {
         let holds = self
             .conditions
@@ -53,17 +53,18 @@ impl Step {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Linearizability {
     Linearizable,
-    /// No order explains the responses; the step at which the best one ended.
+    /// No order explains the responses. Holds the step at which the longest valid order ended.
     Violation(usize),
     /// The limit was reached before an order was found.
     Undecided,
 }
 
-/// Calls and returns in the order of time, linked so that calls that have their place are taken out and put back.
+/// Calls and returns in chronological order, as a linked list, so that the search can remove a linearized call and reinsert it when it
+/// backtracks.
 struct Timeline {
-    /// Per entry: the step, and whether it is its return.
+    /// For each entry, the index of its step, and whether the entry is the step's return.
     entries: Vec<(usize, bool)>,
-    /// Per step: where its return is, if it has one.
+    /// For each step, the index of its return entry, if it has one.
     returns: Vec<Option<usize>>,
     next: Vec<usize>,
     prev: Vec<usize>,
@@ -107,7 +108,7 @@ impl Timeline {
         self.prev[next] = at;
     }
 
-    /// The call at `at` has its place.
+    /// Removes the call at `at` and its return from the timeline, because the call has been linearized.
     fn lift(&mut self, at: usize) {
         self.unlink(at);
         if let Some(back) = self.returns[self.entries[at].0] {
@@ -123,7 +124,7 @@ impl Timeline {
     }
 }
 
-/// Searches, keeping at most `limit` states in memory.
+/// Searches for a linearization of the steps, keeping at most `limit` states in memory.
 pub fn search(steps: &[Step], limit: usize) -> Linearizability {
     let mut timeline = Timeline::of(steps);
     let mut random = Random::new(0);

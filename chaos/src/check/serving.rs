@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::Findings;
 use crate::history::{History, PartialFailure};
 
-/// By then a load balancer's address has moved to a node that can serve it.
+/// The time within which a load balancer's address must move to a node that can serve it.
 pub const SERVING_LIMIT: Duration = Duration::from_secs(60);
-/// For so long all requests must succeed afterwards. It is longer than a node takes to turn NotReady by itself.
+/// How long all requests must succeed once the address is served again. It is longer than a node takes to turn NotReady by itself.
 pub const STEADY: Duration = Duration::from_secs(15);
 
 pub fn check(history: &History) -> Findings {
@@ -44,7 +44,7 @@ mod tests {
     use crate::history::Sample;
 
     #[test]
-    fn only_a_short_outage_of_a_holder_that_was_hit_is_tolerated() {
+    fn only_a_short_outage_is_tolerated_and_only_if_the_address_may_move() {
         // A sample every 25 s: the node that serves, `-` for none, or `!` where the healthy one is NotReady.
         for (must_stay, samples, want) in [
             (false, "0--1", ""),

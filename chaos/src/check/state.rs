@@ -1,11 +1,11 @@
-//! The store's history, replayed: what each key was at each revision.
+//! Replays the store's history, to give the value of each key at each revision.
 
 use std::collections::{BTreeMap, HashMap};
 
 use crate::history::{Event, Key, Seen};
 
 pub struct States<'a> {
-    /// Per key: from which revision on it was this.
+    /// The versions of each key, by the revision at which each version began. `None` stands for a deletion.
     versions: HashMap<Key, BTreeMap<i64, Option<&'a Seen>>>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> States<'a> {
         versions.range(..=revision).next_back()?.1.as_ref().copied()
     }
 
-    /// What was done to the key at exactly `revision`.
+    /// Returns the change to the key at exactly `revision`, if there was one. The inner `None` stands for a deletion.
     pub fn change(&self, key: Key, revision: i64) -> Option<Option<&'a Seen>> {
         self.versions.get(&key)?.get(&revision).copied()
     }

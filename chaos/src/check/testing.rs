@@ -1,4 +1,4 @@
-//! Hand-made histories for the checkers' tests, told call by call: each begins after the one before has ended.
+//! Builds histories for the checkers' tests, call by call. Each call begins after the previous one has ended.
 
 use super::Findings;
 use crate::history::{
@@ -13,7 +13,7 @@ pub struct Story {
     pub space: Option<Space>,
 }
 
-/// Fails unless the findings are none (for "") or one that contains `want`.
+/// Asserts that there is no finding if `want` is empty, and otherwise one finding that contains `want`.
 pub fn expect(findings: &Findings, want: &str) {
     let texts = findings.texts();
     if want.is_empty() {
@@ -42,7 +42,7 @@ impl Story {
         }
     }
 
-    /// A key by its letter: small letters are slot 0, capitals slot 1 of the same object.
+    /// Returns the key that a letter stands for: a lower-case letter is slot 0, and its capital is slot 1 of the same object.
     pub fn key(&self, name: &str) -> Key {
         let letter = name.as_bytes()[0];
         let slot = u8::from(letter.is_ascii_uppercase());
@@ -63,7 +63,7 @@ impl Story {
         self
     }
 
-    /// When the last call began and ended.
+    /// Sets the start and end times of the last call.
     pub fn at(mut self, invoke: Nanos, done: Nanos) -> Self {
         let last = self.history.operations.last_mut().expect("a call");
         (last.invoke, last.done) = (invoke, done);
@@ -103,7 +103,7 @@ impl Story {
         story.unknown()
     }
 
-    /// The last call was not answered.
+    /// Marks the last call as unanswered.
     pub fn unknown(mut self) -> Self {
         let last = self.history.operations.last_mut().expect("a call");
         last.outcome = Outcome::Unknown {
@@ -142,7 +142,7 @@ impl Story {
         story
     }
 
-    /// A write under a condition on another key's create revision.
+    /// Adds a write that is conditional on another key's create revision.
     pub fn fenced(
         self,
         key: &str,
@@ -200,7 +200,7 @@ impl Story {
         })
     }
 
-    /// The store's history goes on with a put; versions are those that belong there.
+    /// Appends a put to the store's history, with the version and create revision that follow from the earlier events.
     pub fn event(mut self, key: &str, to: &str, revision: i64) -> Self {
         let key = self.key(key);
         let events = &self.history.events;

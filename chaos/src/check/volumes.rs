@@ -1,4 +1,5 @@
-//! Volumes: what a database acknowledged is there when its volume is opened again, and no node writes once another one has it.
+//! Checks volumes: data that a database acknowledged is present when its volume is opened again, and no node writes to a volume after
+//! another node has opened it.
 
 use std::collections::HashMap;
 
@@ -8,7 +9,7 @@ use crate::history::{Did, History, VolumeUse};
 #[derive(Default)]
 struct Volume<'a> {
     acknowledged: u64,
-    /// Who opened it last.
+    /// The most recent opening of the volume.
     holder: Option<&'a VolumeUse>,
 }
 
@@ -53,7 +54,7 @@ mod tests {
     use crate::volumes::read;
 
     #[test]
-    fn nothing_is_lost_and_nobody_writes_to_anothers_volume() {
+    fn acknowledged_data_must_persist_and_only_the_holder_may_write_to_a_volume() {
         for (journal, want) in [
             ("open a0 x db-0 0|wrote a0 x db-0 1|open a0 y db-0 1", ""),
             // Written, but killed before it was acknowledged.

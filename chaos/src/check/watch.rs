@@ -1,8 +1,8 @@
-//! What watchers got against the store's own history.
+//! Checks the events that watchers received against the store's own history.
 //!
-//! Ordered and unique: the events of a stream are those of history, one by one. Atomic: no revision is split over two
-//! messages. Resumable: a stream that begins at a revision misses none from there on. Reliable: nothing is left out, a
-//! notice of progress included, and who still watches at the end has got everything.
+//! Ordered and unique: the events of a stream match the history one by one. Atomic: no revision is split over two messages. Resumable: a
+//! stream that starts at a revision misses no event from there on. Reliable: no event is skipped, not even by a progress notification, and
+//! a watcher that still runs at the end has received everything.
 
 use anyhow::anyhow;
 
@@ -55,7 +55,7 @@ fn check_session(session: &Session, history: &History, states: &States, findings
     }
 }
 
-/// One message against the events that are expected next.
+/// Checks one watch response against the events that are expected next.
 fn message<'a>(
     response: &Response,
     expected: &mut std::iter::Peekable<impl Iterator<Item = &'a Event>>,
@@ -111,7 +111,8 @@ mod tests {
     use super::check;
     use crate::history::{Mark, Response, Session};
 
-    /// Messages as indexes of events; `|n` after them is a notice of progress to revision n.
+    /// Builds a history with one watch session. Each message lists indexes of events, and `progress` adds a progress notification for that
+    /// revision after them.
     fn told(
         messages: &[&[usize]],
         progress: Option<i64>,
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_get_history() {
+    fn watchers_must_receive_the_history_in_order_without_gaps() {
         let check = |story: Story, want: &str| expect(&check(&story.history), want);
         check(told(&[&[0], &[1, 2], &[3]], None, 2, true), "");
         check(told(&[&[0, 1, 2], &[3]], Some(4), 1, true), "");

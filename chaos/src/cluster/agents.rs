@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, Level, Member, POLL_INTERVAL, START_LIMIT, tail};
 
 const NODES: &str = "/api/v1/nodes";
-/// A node's disk holds the volumes of its databases, too.
+/// The size of a node's disk, which also holds the volumes of its databases.
 const DISK_BYTES: u64 = 2 << 30;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// The host of an agent; the one after the last agent's is for clients.
+    /// Returns the host number of an agent. The host after the last agent's is for clients.
     pub fn agent_host(&self, number: usize) -> usize {
         self.members.len() + number
     }
@@ -57,7 +57,7 @@ impl Cluster {
         self.await_nodes().await
     }
 
-    /// A disk, a clock and a containerd binary of the node's own.
+    /// Gives the node its own disk, clock and containerd binary, so that faults can target them.
     fn equip_for_faults(&self, agent: &mut Member) -> Result<()> {
         agent.disk().mount_ext4(DISK_BYTES)?;
         let clock = self.setting.clock_offset.as_deref();
@@ -68,7 +68,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Puts another file in the place of the node's containerd, as a package manager does.
+    /// Replaces the node's containerd binary with another file, as a package manager does.
     pub fn replace_containerd(&self, number: usize) -> Result<()> {
         install_containerd(&self.agents[number]).map(drop)
     }
@@ -106,7 +106,7 @@ impl Cluster {
         self.agents[number].start(command)
     }
 
-    /// The whole node ends as if it had lost power, except for what it has not written to its disk yet.
+    /// Stops the whole node as a power loss would, except that its unsynced writes are not lost.
     pub async fn halt_node(&mut self, number: usize) -> Result<()> {
         self.agents[number].kill().await?;
         let command = self.halt_command(self.agent_host(number), &self.agents[number]);
@@ -147,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// `xebec halt` for this node's data, in its namespace, so that the machine's own rules stay.
+    /// Builds the `xebec halt` command for this node's data. It runs in the node's network namespace, so that the machine's own rules stay.
     pub(super) fn halt_command(&self, host: usize, agent: &Member) -> Command {
         // The first release has no such command.
         let newer = self.setting.upgrade_to.as_ref();
@@ -157,7 +157,7 @@ impl Cluster {
     }
 }
 
-/// Copies the machine's containerd into a folder of the agent's, and answers that folder.
+/// Copies the machine's containerd into a folder of the agent, and returns that folder.
 fn install_containerd(agent: &Member) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").context("no PATH")?;
     let mut found = std::env::split_paths(&path).map(|folder| folder.join("containerd"));

@@ -1,4 +1,4 @@
-//! One master's Kubernetes API: calls with a limit, over a connection that is made again after a failure.
+//! A client for one master's Kubernetes API. Calls have a timeout, and the client reconnects after a failure.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Api {
         self.connection.clone().context("made above")
     }
 
-    /// Status and body. An error: nothing is known of what became of it.
+    /// Sends a request, and returns the status and body of the response. After an error, the outcome of the request is unknown.
     pub async fn call(
         &mut self,
         method: Method,
@@ -57,7 +57,7 @@ impl Api {
         reply
     }
 
-    /// The body, if the response says that all is well.
+    /// Sends a request, and returns the response body if the status is a success.
     pub async fn ok(
         &mut self,
         method: Method,

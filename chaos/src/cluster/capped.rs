@@ -1,6 +1,6 @@
-//! A node that joins for one fault, with little of everything: a small disk, and limits on memory and processes as in a container.
+//! A small node that joins for one fault. It has a small disk, and limits on memory and processes as in a container.
 //!
-//! The other nodes share one tree of cgroups, and do not evict for the disk: faults that no pod causes fill theirs.
+//! The other nodes share one cgroup tree, and have disk eviction turned off, because faults that no pod causes fill their disks.
 
 use std::process::Command;
 
@@ -29,12 +29,12 @@ const FLAGS: [&str; 8] = [
 ];
 
 impl Cluster {
-    /// The one after that of the clients.
+    /// Returns the host number of the small node, which follows the clients' host.
     fn capped_host(&self) -> usize {
         self.agent_host(self.agents.len() + 1)
     }
 
-    /// A node that has not started yet.
+    /// Prepares a small node with resource limits, without starting it.
     pub fn capped_node(&self, name: &str) -> Result<Member> {
         let node = Member::new(name.into(), std::path::absolute(self.folder().join(name))?);
         node.disk().mount_ext4(DISK_BYTES)?;
@@ -69,7 +69,7 @@ impl Cluster {
         command
     }
 
-    /// Ends its processes, and removes all of it but its log.
+    /// Ends the small node's processes, and removes all its files but its log.
     pub async fn remove_capped_node(&self, mut node: Member) -> Result<()> {
         node.kill().await?;
         output(Command::new(script("capped.sh")).args(["--remove", &node.name]))?;

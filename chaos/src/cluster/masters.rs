@@ -1,4 +1,4 @@
-//! Members that are masters: `xebec server`, the first by itself, the others joined with a token.
+//! Runs members as masters (`xebec server`). The first one starts alone, and the others join with a token.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use testbed::{flags, output_async};
 use super::{Api, Cluster, Level, Member, START_LIMIT};
 
 pub const API_PORT: u16 = 6443;
-/// What tells that a master serves, the store behind it included.
+/// The endpoint that reports whether a master, including its store, is ready.
 const READY: &str = "/readyz";
 const READY_LIMIT: Duration = Duration::from_secs(5);
-/// Masters, who of them leads, and who answers.
+/// The endpoint that lists the masters, which one leads, and which ones respond.
 const MASTERS: &str = "/xebec/masters";
 
 impl Cluster {
@@ -37,7 +37,7 @@ impl Cluster {
         arguments
     }
 
-    /// `join`: whom it joins, and the token.
+    /// Sets the command line of a master. `join` holds the master to join through, and the token.
     pub fn set_master_arguments(&mut self, number: usize, join: Option<(usize, String)>) {
         let mut arguments = self.server_arguments(&self.members[number], number);
         // The manual gives the cluster's flags to its first master only.
@@ -66,7 +66,7 @@ impl Cluster {
         Ok(printed.trim().to_owned())
     }
 
-    /// A token to join with, made by that master.
+    /// Creates a join token for `role` on the given master.
     pub(super) async fn token(&self, number: usize, role: &str) -> Result<String> {
         let said = self
             .xebec(number, &["token", "create", "--role", role])
@@ -74,7 +74,7 @@ impl Cluster {
         Ok(said.lines().last().context("a token")?.to_owned())
     }
 
-    /// How one master's API is called, as its administrator.
+    /// Returns an administrator's kubeconfig for the given master.
     pub fn kubeconfig(&self, number: usize) -> Result<Kubeconfig> {
         let known = self.kubeconfig.clone();
         Ok(Kubeconfig {
@@ -84,7 +84,7 @@ impl Cluster {
         })
     }
 
-    /// Takes the first master's, which a change of the CA rewrites.
+    /// Loads the first master's admin kubeconfig, which a CA rotation rewrites.
     pub fn read_kubeconfig(&mut self) -> Result<()> {
         let file = self.members[0].data().join("server/admin.kubeconfig");
         self.kubeconfig = Some(Kubeconfig::read(&file)?);
@@ -121,7 +121,7 @@ impl Cluster {
         self.api(number)?.get(READY, READY_LIMIT).await.map(drop)
     }
 
-    /// Returns the master on which the command ran.
+    /// Removes a master from the cluster, and returns the master on which the command ran.
     pub async fn remove_master(&mut self, number: usize) -> Result<usize> {
         let another = self.another(number)?;
         let name = self.members[number].name.clone();
@@ -146,7 +146,7 @@ impl Cluster {
     }
 }
 
-/// What one master says of who leads: its term, and the leader's name.
+/// Asks one master for its Raft term and the name of the leader.
 pub async fn leader(api: &mut Api, limit: Duration) -> Result<(u64, Option<String>)> {
     let said: serde_json::Value = serde_json::from_slice(&api.get(MASTERS, limit).await?)?;
     let term = said["self"]["raftTerm"].as_u64().context("a term")?;

@@ -8,17 +8,17 @@ use nix::sys::signal::Signal;
 use testbed::{Disk, Preload, Process};
 use tokio::process::Command;
 
-/// What a member is started with.
+/// A cluster member: its process, and the settings that it is started with.
 pub struct Member {
-    /// Its name, new each time that it is added again.
+    /// The member's name. It gets a new name each time that it is added again.
     pub name: String,
-    /// Data, log and what faults leave for it are here.
+    /// The folder that holds the member's data, its log and the files that control its faults.
     pub folder: PathBuf,
-    /// What its program is told.
+    /// The command-line arguments of the member's program.
     pub arguments: Vec<String>,
-    /// What it may be told by environment.
+    /// Additional environment variables for the member's program.
     pub environment: Vec<(String, String)>,
-    /// It runs the newer program, if there is one.
+    /// Whether the member runs the newer program, if there is one.
     pub upgraded: bool,
     process: Option<Process>,
 }
@@ -53,7 +53,7 @@ impl Member {
         self.folder.join("log")
     }
 
-    /// `command` runs the program where the member belongs.
+    /// Starts the member's process. `command` runs the program on the member's host.
     pub fn start(&mut self, mut command: Command) -> Result<()> {
         command.args(&self.arguments);
         command.envs(self.environment.iter().cloned());
@@ -66,7 +66,7 @@ impl Member {
         self.process.iter().try_for_each(|one| one.send(signal))
     }
 
-    /// Whether it was started and has not ended since.
+    /// Returns whether the member's process was started and has not exited.
     pub fn runs(&mut self) -> Result<bool> {
         match &mut self.process {
             Some(process) => Ok(process.ended()?.is_none()),
@@ -74,7 +74,7 @@ impl Member {
         }
     }
 
-    /// kill -9.
+    /// Kills the member's process with SIGKILL.
     pub async fn kill(&mut self) -> Result<()> {
         match self.process.take() {
             Some(process) => process.kill_async().await,
@@ -82,7 +82,7 @@ impl Member {
         }
     }
 
-    /// As a service manager stops it: SIGTERM, and SIGKILL after `limit`.
+    /// Stops the member as a service manager does: with SIGTERM, and with SIGKILL after `limit`.
     pub async fn stop(&mut self, limit: Duration) -> Result<()> {
         match self.process.take() {
             Some(process) => process.stop_async(limit).await,
@@ -90,7 +90,7 @@ impl Member {
         }
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until the member's process exits by itself.
     pub async fn ended(&mut self) -> Result<()> {
         match self.process.take() {
             Some(mut process) => process.wait_async().await,

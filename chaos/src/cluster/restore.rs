@@ -8,7 +8,7 @@ use testbed::output_async;
 use super::{API_PORT, Cluster, Member, START_LIMIT};
 
 impl Cluster {
-    /// Returns the file.
+    /// Saves a snapshot on the given master, and returns the path of the file.
     pub async fn save_snapshot(&self, master: usize) -> Result<PathBuf> {
         let file = std::path::absolute(self.folder().join("snapshot"))?;
         let name = file.display().to_string();
@@ -16,7 +16,7 @@ impl Cluster {
         Ok(file)
     }
 
-    /// One master is restored; the others are killed, and join it.
+    /// Kills all members, restores the snapshot on the given master, and makes the other members join it.
     pub async fn restore(&mut self, master: usize, snapshot: &Path) -> Result<()> {
         for member in &mut self.members {
             member.kill().await?;

@@ -1,4 +1,4 @@
-//! Members that are stores alone: etcd's flags, etcd's calls for changes of members.
+//! Runs members as standalone stores, with etcd's flags and etcd's membership API.
 
 use anyhow::Result;
 use testbed::flags;
@@ -10,7 +10,7 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
 impl Cluster {
-    /// Where clients of etcd's API find the members.
+    /// Returns the members' client URLs for the etcd API.
     pub fn urls(&self) -> Vec<String> {
         self.serving()
             .map(|number| self.url(number, CLIENT_PORT))

@@ -1,4 +1,4 @@
-//! The member that is a witness: `xebec witness`, which has no API to ask.
+//! Runs a member as a witness (`xebec witness`), which serves no API.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// It is healthy only while it votes and has caught up.
+    /// Checks that the witness is healthy, which it is only while it votes and has caught up.
     pub(super) async fn witness_responds(&self, number: usize) -> Result<()> {
         self.xebec(number, &["status"]).await.map(drop)
     }

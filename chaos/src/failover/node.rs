@@ -1,4 +1,4 @@
-//! A node that has no agent: an object that the scheduler may bind pods to, which then stay as they are.
+//! A fake node without an agent. The scheduler can bind pods to it, but they never start.
 
 use std::time::Duration;
 

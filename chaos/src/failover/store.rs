@@ -1,6 +1,5 @@
-//! Members of the store at their default timings, the leader killed with kill -9 again and again under writers,
-//! linearizable readers and watchers at all members: how long writes stand still, and the checkers' verdict on everything
-//! that was recorded.
+//! Measures store failover at the default timings. The leader is killed repeatedly with SIGKILL while writers, linearizable readers and
+//! watchers use all members. The result is how long writes stall, and the checkers' verdict on the recorded history.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,15 +17,15 @@ use crate::history::{History, Nanos};
 use crate::load::{self, Pace, Shared};
 use crate::run::end;
 
-/// Enough for a write to be under way at every moment, while the checkers can still search what was recorded.
+/// The load during failovers: high enough that a write is always in flight, and low enough that the checkers can still search the history.
 const PACE: Pace = Pace {
     clients: 16,
     rate: 600.0,
 };
-/// What clients do shall be the same in every run of this.
+/// A fixed seed, so that the clients behave the same in every run.
 const SEED: u64 = 1;
 
-/// A leader that was killed, from the kill until its member was started again.
+/// The period from the kill of a leader until that member was started again.
 struct Kill {
     member: usize,
     from: Nanos,
@@ -61,7 +60,7 @@ pub async fn measure(args: &FailoverArgs) -> Result<()> {
     verify(args, &history).and(writes)
 }
 
-/// Prints what each checker found; an error, with the history in a file, if what was promised does not hold.
+/// Prints each checker's verdict. On a violation, it saves the history to a file and returns an error.
 fn verify(args: &FailoverArgs, history: &History) -> Result<()> {
     let verdicts = check::all(Level::Store, history);
     let mut holds = true;
@@ -87,7 +86,7 @@ fn verify(args: &FailoverArgs, history: &History) -> Result<()> {
     Ok(())
 }
 
-/// The member that says of itself that it leads, once there is one.
+/// Waits until a member reports itself as the leader, and returns its index.
 async fn leading(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + LIMIT;
     loop {

@@ -1,4 +1,4 @@
-//! Faults as effects: a schedule is carried out on a cluster, and undone.
+//! Injects the faults of a schedule into a cluster, and reverts them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,20 +17,21 @@ use crate::history::Exhaustion;
 use crate::observe::{FaultRecord, Observed};
 use crate::{recovery, volumes};
 
-/// How long [`Kind::SlowFsync`] delays each, milliseconds.
+/// The possible delays that [`Kind::SlowFsync`] adds to each fsync, in milliseconds.
 const DELAYS_MS: [u64; 3] = [50, 200, 1000];
-/// How far [`Kind::Clock`] sets a clock wrong, seconds: certificates and leases must not mind.
+/// The possible clock offsets of [`Kind::Clock`], in seconds. Certificates and leases must tolerate them.
 const CLOCK_SECONDS: [i64; 5] = [-60, -3, 3, 60, 3600];
-/// The same where there are nodes: as far as a machine without a battery is off, and past the end of certificates.
+/// The possible clock offsets in a cluster with nodes, in seconds. They are as large as on a machine without a clock battery, and reach
+/// past the expiry of certificates.
 pub const LARGE_CLOCK_STEPS: [i64; 5] = [-400 * 86_400, -3600, 60, 3600, 400 * 86_400];
-/// With nodes, the cluster must recover after so many steps.
+/// The number of steps after which a cluster with nodes must show that it recovers.
 const STEPS_BETWEEN_RECOVERIES: usize = 4;
-/// Between the changes of a flapping link.
+/// The interval between two state changes of a flapping link.
 pub const FLAP_EVERY: Duration = Duration::from_millis(700);
 /// How long a member may take to come back before the run goes on without it.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a fault needs of the machine.
+/// The capabilities that a fault requires of the test machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Needs {
     pub links: bool,
@@ -38,13 +39,13 @@ pub struct Needs {
     pub clock_offset: bool,
     pub small_disk: bool,
     pub delay: bool,
-    /// Nodes with real containers.
+    /// Whether nodes with real containers are required.
     pub nodes: bool,
     pub witness: bool,
 }
 
 impl Kind {
-    /// Why it cannot be done on this machine.
+    /// Returns the reason why this fault cannot be injected on this machine, if there is one.
     pub fn missing(self, has: Needs) -> Option<&'static str> {
         let (there, what) = match self {
             Self::Isolate
@@ -82,8 +83,8 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Carries the schedule out, and returns after `length`. What takes longer than planned moves what comes after it, and what
-    /// would then end after `length` is left. A cluster with nodes that does not recover ends it early.
+    /// Runs the schedule, and returns after `length`. A step that overruns delays the later steps, and steps that would then end after
+    /// `length` are skipped. The run ends early if a cluster with nodes does not recover.
     pub async fn run(&self, cluster: &mut Cluster, steps: &[Step], length: Duration) -> Result<()> {
         let (mut late, mut unchecked) = (Duration::ZERO, 0);
         for step in steps {
@@ -115,7 +116,8 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Waits until pods work again after the last fault, and records how that went. True where there are no nodes.
+    /// Waits until pods work again after the last fault, records the recovery, and returns whether it succeeded. Without nodes, it always
+    /// returns true.
     async fn recovers(&self, cluster: &mut Cluster) -> Result<bool> {
         if cluster.level() != Level::Nodes {
             return Ok(true);
@@ -128,7 +130,7 @@ impl Nemesis {
         Ok(recovered)
     }
 
-    /// Tells of something that began then and has ended now.
+    /// Prints and records a fault that began at `from` and has just ended.
     pub fn note(&self, from: Duration, text: String) {
         println!("{:6.1} s: {text}", from.as_secs_f64());
         let to = self.start.elapsed();
@@ -138,7 +140,7 @@ impl Nemesis {
             .push(FaultRecord { from, to, text });
     }
 
-    /// What it did to whom.
+    /// Injects the faults of one step, and returns a description of the faults and their targets.
     async fn step(&self, cluster: &mut Cluster, step: &Step, until: Instant) -> Result<String> {
         let mut texts = Vec::new();
         let mut drops = vec![Vec::new(); cluster.members.len()];
@@ -271,7 +273,7 @@ async fn kill(cluster: &mut Cluster, targets: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// Adds to the drops that other faults of the same step have set.
+/// Adds the packet drop rules of a network fault to those that other faults of the same step have set, and applies them.
 fn cut(
     cluster: &Cluster,
     kind: Kind,
@@ -310,7 +312,7 @@ async fn flap(
     Ok(())
 }
 
-/// A busy cluster may refuse a change of members; then this was no fault.
+/// Replaces a member, and waits until it responds. A busy cluster may reject the membership change, which is not an error.
 async fn replace(cluster: &mut Cluster, target: usize) -> Result<()> {
     if let Err(error) = cluster.replace(target).await {
         println!("        the member was not replaced: {error:#}");
@@ -336,7 +338,7 @@ fn fill(cluster: &Cluster, targets: &[usize], resource: Resource) -> Result<()> 
     Ok(())
 }
 
-/// What happens until `until` is lost.
+/// Saves a snapshot now and restores it at `until`, so that all changes in between are lost.
 async fn restore(cluster: &mut Cluster, master: usize, until: Instant) -> Result<()> {
     let snapshot = cluster.save_snapshot(master).await?;
     sleep_until(until).await;
@@ -344,7 +346,7 @@ async fn restore(cluster: &mut Cluster, master: usize, until: Instant) -> Result
     volumes::delete_scratch(cluster).await
 }
 
-/// Undoes all faults: every member runs, hears the others, and has its disk.
+/// Reverts all faults, so that every member runs, reaches the others and has a working disk.
 pub async fn heal(cluster: &mut Cluster) -> Result<()> {
     cluster.set_round_trips(&[])?;
     let mut was_full = false;
@@ -368,7 +370,7 @@ pub async fn heal(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Takes the alarms back, as whoever made space would; members may be busy coming back, so any that can does it.
+/// Disarms the NOSPACE alarms, as an operator would after freeing space. It asks every member, because some may still be starting.
 async fn disarm(cluster: &mut Cluster) {
     let request = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Deactivate.into(),

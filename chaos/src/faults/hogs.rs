@@ -1,4 +1,4 @@
-//! Faults in which a pod, or images, use up a resource of a small node, beside pods that do nothing.
+//! Faults in which a pod or unused images exhaust a resource of a small node that also runs idle pods.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const HOG: &str = "hog";
 /// The PriorityClass below the default, and the BestEffort pod that has it.
 const LOW: &str = "low";
 
-/// What the hog runs. None of them takes more than a few GB, should the node's limits fail.
+/// The script that the resource-hogging pod runs for each fault. None uses more than a few GB, even if the node's limits fail.
 const SCRIPTS: [(Kind, &str); 6] = [
     (
         Kind::HogEmptyDir,
@@ -38,19 +38,20 @@ const SCRIPTS: [(Kind, &str); 6] = [
         "dd if=/dev/zero of=/dev/null bs=2000M count=1000",
     ),
 ];
-/// Leaves the node the time to evict another pod first: 20 MB at a time, kept by a pipe that nobody reads.
+/// A script that consumes memory slowly enough for the node to evict another pod first: 20 MB at a time, held by a pipe that is never read.
 const SLOW_MEMORY: &str =
     "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
-/// The same for the disk, at 30 MB a second. If the disk is ever full, the hog ends without an eviction, which is a violation.
+/// A script that fills the disk at 30 MB a second, slowly enough for the node to evict another pod first. If the disk is ever full, the
+/// script ends without an eviction, which is a violation.
 const SLOW_DISK: &str = "for i in $(seq 200); do dd if=/dev/zero bs=6M count=1 of=/scratch/$i || exit 137; sleep 0.2; done";
-/// Writes the archive `$0` of an image `$1` with one layer of 25 MB.
+/// A script that writes the archive `$0` of an image `$1` with one layer of 25 MB.
 const BUILD_IMAGE: &str = r#"set -e; mkdir -p "$0.d"; cd "$0.d"
 head -c 25000000 /dev/urandom >data; tar cf layer.tar data
 printf '{"os":"linux","architecture":"%s","rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
     "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')" "$(sha256sum layer.tar | cut -c-64)" >config.json
 printf '[{"Config":"config.json","RepoTags":["%s:1"],"Layers":["layer.tar"]}]' "$1" >manifest.json
 tar cf "$0" manifest.json config.json layer.tar; rm -r "$0.d""#;
-/// With their archives, more than the node's disk holds.
+/// The number of images to import. Together with their archives, they exceed the node's disk.
 const IMAGES: usize = 10;
 
 impl Kind {
@@ -59,13 +60,13 @@ impl Kind {
     }
 }
 
-/// The node, and the namespace of its pods, have this name.
+/// The context of one resource exhaustion fault. `name` names both the small node and the namespace of its pods.
 struct Scene<'a> {
     cluster: &'a Cluster,
     name: String,
 }
 
-/// Returns when the node has dealt with it, and is gone again.
+/// Exhausts a resource on a new small node. Returns the outcome once the node has handled the pressure and has been removed.
 pub async fn strike(cluster: &Cluster, kind: Kind, mut random: Random) -> Result<Exhaustion> {
     // Short: it is twice in the path of containerd's socket.
     let name = format!("c{}", random.below(100_000));
@@ -126,7 +127,7 @@ impl Scene<'_> {
         Ok(seen)
     }
 
-    /// Returns once the node works again.
+    /// Exhausts the resource, and waits until the node works again.
     async fn exhaust(&self, node: &Member, script: Option<&str>) -> Result<()> {
         if let Some(script) = script {
             self.start_pod(HOG, script, None, &json!({})).await?;
@@ -145,7 +146,8 @@ impl Scene<'_> {
         self.await_phase("after", "Running").await
     }
 
-    /// Each is named by its digest too, as after a pull: the node deletes no image that it could not get again.
+    /// Imports unused images into the node. Each is also named by its digest, as after a pull, because the node deletes no image that it
+    /// could not pull again.
     async fn import_images(&self, node: &Member) -> Result<()> {
         let archive = node.folder.join("image.tar");
         for number in 0..IMAGES {
@@ -162,7 +164,7 @@ impl Scene<'_> {
         Ok(std::fs::remove_file(archive)?)
     }
 
-    /// Notes what became of the pods.
+    /// Records in `seen` which pods were evicted, OOM-killed or otherwise stopped.
     async fn look(&self, seen: &mut Exhaustion) -> Result<()> {
         seen.evicted = self.events(&self.name, "Evicted").await?;
         let pods = self.get(&self.pods()).await?;
@@ -188,7 +190,8 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// Whom the Events of this reason are about, in their order, each as often as it was said.
+    /// Returns the names of the objects that have Events with this reason, in chronological order. Each name is repeated by its Event's
+    /// count.
     async fn events(&self, namespace: &str, reason: &str) -> Result<Vec<String>> {
         let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{reason}");
         let mut list = self.get(&path).await?;
@@ -205,7 +208,7 @@ impl Scene<'_> {
         Ok(events.iter().flat_map(about).collect())
     }
 
-    /// Ready, and under no pressure.
+    /// Checks that the node is Ready and under no resource pressure.
     async fn is_well(&self) -> Result<()> {
         let node = self.get(&format!("/api/v1/nodes/{}", self.name)).await?;
         let conditions = node["status"]["conditions"].as_array();
@@ -216,7 +219,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    /// The container stays after its script, unless the kernel kills a process of it.
+    /// Starts a pod that runs `script`. The container keeps running after the script, unless the kernel kills one of its processes.
     async fn start_pod(
         &self,
         name: &str,

@@ -16,7 +16,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// What each host loses while `targets` are hit.
+    /// Returns the packet drop rules of each host for a network fault on `targets`.
     pub fn drops(&self, kind: Kind, targets: &[usize]) -> Vec<Vec<PacketLoss>> {
         let mut drops = vec![Vec::new(); self.hosts.len()];
         let all = 0..self.hosts.len();
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_have_their_shapes() {
+    fn each_partition_kind_drops_the_expected_links() {
         let address = |last| Ipv4Addr::new(10, 0, 0, last);
         let links = Links {
             hosts: vec![address(10), address(11), address(12)],

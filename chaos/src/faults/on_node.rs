@@ -12,7 +12,7 @@ use super::act::{FLAP_EVERY, LARGE_CLOCK_STEPS};
 use crate::cluster::Cluster;
 use crate::volumes;
 
-/// The names of processes.
+/// The process name of containerd.
 pub const CONTAINERD: &str = "containerd";
 pub const DNS: &str = "xebec-dns";
 
@@ -62,7 +62,7 @@ pub async fn strike(
     Ok(())
 }
 
-/// Undoes what no node can undo by itself.
+/// Reverts the faults that a node cannot repair by itself.
 pub fn heal(cluster: &Cluster, node: usize) -> Result<()> {
     let agent = &cluster.agents[node];
     agent.disk().empty();
@@ -101,7 +101,7 @@ pub fn first_words(lines: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
-/// Runs a script on the host; answers what it printed.
+/// Runs a shell script on the host, and returns its output.
 pub async fn shell(cluster: &Cluster, host: usize, script: &str) -> Result<String> {
     let mut command = cluster.network.command(host, Path::new("sh"));
     output_async(command.args(["-c", script])).await

@@ -23,7 +23,8 @@ const INTERFACE: &str = "--network-interface=eth1";
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const SETUP_LIMIT: Duration = Duration::from_secs(120);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Longer than a node takes to notice, and then to take an address from a worse holder.
+/// How long the address must be served steadily when it has to stay on its node. It is longer than a node takes to notice the fault and
+/// then to take over an address from a less suitable holder.
 const WITHOUT_MASTERS: Duration = Duration::from_secs(40);
 
 impl Kind {
@@ -36,7 +37,7 @@ impl Kind {
     }
 }
 
-/// Strikes, watches, and undoes it.
+/// Injects a partial failure, records what a client sees, and reverts the failure.
 pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure> {
     ensure!(cluster.agents.len() > 1, "{kind} needs two nodes");
     if kind.needs_cable() {
@@ -165,7 +166,7 @@ async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
     .await
 }
 
-/// Until the client has been served steadily, or should have been.
+/// Sends requests to the load balancer's address until they succeed steadily, or until the deadline for that has passed.
 async fn watch(cluster: &Cluster, healthy: usize, must_stay: bool) -> Vec<Sample> {
     let (struck, mut failed, mut samples) = (Instant::now(), Duration::ZERO, Vec::new());
     loop {

@@ -6,7 +6,7 @@ use testbed::Random;
 
 use super::{Kind, Target};
 
-/// Faults that begin together, and when all is well again.
+/// One step of a schedule: faults that begin together, with their start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub at: Duration,
@@ -18,16 +18,16 @@ pub struct Step {
 pub struct Strike {
     pub kind: Kind,
     pub target: Target,
-    /// Decides what is still open when it strikes.
+    /// A random number for the choices that are made only when the fault is injected.
     pub random: u64,
 }
 
-/// Milliseconds of a fault, and of the calm after it.
+/// The range of a fault's duration, in milliseconds.
 const FAULT_MS: (u64, u64) = (1500, 8000);
 const CALM_MS: (u64, u64) = (1500, 6000);
-/// Before the first fault, and after the last.
+/// The time without faults before the first fault and after the last.
 const QUIET: Duration = Duration::from_secs(3);
-/// How often a second fault comes with the first.
+/// The probability, in percent, that a step has a second fault.
 const SECOND_PERCENT: u64 = 20;
 
 const TARGETS: [Target; 4] = [
@@ -37,7 +37,7 @@ const TARGETS: [Target; 4] = [
     Target::Majority,
 ];
 
-/// Every one of the faults comes once, in some order, before any comes again.
+/// Derives a schedule from the seed. Every kind of fault occurs once, in random order, before any kind repeats.
 pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     let mut random = Random::new(seed);
     let mut steps = Vec::new();
@@ -67,7 +67,7 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
     steps
 }
 
-/// These need the other members; what else happened to them meanwhile would only make them fail.
+/// Returns whether the fault depends on the other members, so that a concurrent fault would only make it fail.
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_one_schedule_in_which_every_fault_comes() {
+    fn schedule_is_deterministic_for_a_seed_and_contains_every_fault() {
         let kinds: Vec<Kind> = Kind::all().collect();
         let length = Duration::from_secs(600);
         let steps = schedule(7, length, &kinds);

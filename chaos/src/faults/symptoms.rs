@@ -1,6 +1,6 @@
-//! What a machine can see of a fault by itself, and how soon its health says so or the damage is gone.
+//! Measures how soon a machine's health checks report a fault that it can detect, or how soon it repairs the damage.
 //!
-//! Health is asked on the machine itself, so that no fault of the network hides the response.
+//! The health endpoint is queried on the machine itself, so that no network fault hides the response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,17 +18,17 @@ use crate::history::{Noticed, Symptom};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const AGENT_HEALTH: &str = "http://127.0.0.1:10248/healthz";
 
-/// The machines that can see a fault, and what they had before it.
+/// The machines that can detect a fault, and their state before the fault.
 pub struct Expected {
     kind: Kind,
     /// The health checks of which one must fail.
     checks: &'static [&'static str],
     hosts: Vec<usize>,
-    /// Of a fault that the node can undo: see [`state`].
+    /// The node's state before a fault that the node can repair by itself. See [`state`].
     before: Option<BTreeSet<String>>,
 }
 
-/// To be called just before the fault strikes its targets. None if no machine can see it.
+/// Returns the symptoms to expect of a fault, or `None` if no machine can detect it. Call it just before the fault is injected.
 pub async fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Result<Option<Expected>> {
     let masters = cluster.members.len();
     let node = || vec![cluster.agent_host(targets[0])];
@@ -57,7 +57,7 @@ pub async fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Result<
     }))
 }
 
-/// The process that a fault hits, if it does.
+/// Returns the name of the process that a fault targets, if it targets one.
 fn victim(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::KillDns => Some(DNS),
@@ -66,7 +66,7 @@ fn victim(kind: Kind) -> Option<&'static str> {
     }
 }
 
-/// What the node has of the things that this fault takes away; none for a fault that no node can undo.
+/// Returns the node's current set of the items that this fault removes, or `None` for a fault that a node cannot repair.
 async fn state(cluster: &Cluster, kind: Kind, node: usize) -> Result<Option<BTreeSet<String>>> {
     let host = cluster.agent_host(node);
     let things = match (kind, victim(kind)) {
@@ -87,7 +87,7 @@ async fn state(cluster: &Cluster, kind: Kind, node: usize) -> Result<Option<BTre
 }
 
 impl Expected {
-    /// To be called once the fault has struck; it must last until this returns.
+    /// Observes how the machines react to the fault. Call it after injecting the fault, which must last until this returns.
     pub async fn observe(&self, cluster: &Cluster, at: Duration) -> Result<Vec<Symptom>> {
         let struck = Instant::now();
         let one = async |host: &usize| {

@@ -8,18 +8,18 @@ use anyhow::Result;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     Remove,
-    /// To half of its length.
+    /// The file is truncated to half of its length.
     Truncate,
-    /// To what it held before the last writes.
+    /// The file is reverted to its content before the last writes.
     Revert,
-    /// One bit in the middle of what is written.
+    /// One bit is flipped in the middle of the file's written data.
     Flip,
 }
 
 impl Fault {
     pub const ALL: [Fault; 4] = [Fault::Remove, Fault::Truncate, Fault::Revert, Fault::Flip];
 
-    /// Whether it would change `file`, of which `older` may be an earlier version.
+    /// Returns whether this fault would change `file`. `older` may be an earlier version of the file.
     pub fn changes(self, file: &Path, older: &Path) -> Result<bool> {
         Ok(match self {
             Fault::Remove => true,

@@ -13,7 +13,7 @@ use super::{CALL_LIMIT, Kube, Working, jobs, objects};
 use crate::cluster::Cluster;
 use crate::history::{History, MemberEnd};
 
-/// All is well again within this after the last fault.
+/// The time after the last fault within which the cluster must converge.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
 
 pub async fn collect(
@@ -80,7 +80,7 @@ pub async fn collect(
     })
 }
 
-/// The newest register's revision: watchers that have it have all.
+/// Returns the highest revision among the registers. A watcher that has reached it has seen all changes.
 async fn last_revision(kube: &Kube) -> Result<i64> {
     let path = format!("{}?labelSelector=chaos%3Dregister", objects::PATH);
     let list: Json = serde_json::from_slice(&kube.api(0).get(&path, CALL_LIMIT).await?)?;

@@ -1,4 +1,4 @@
-//! Jobs: made all the time; each runs its pods to their end, and no more of them than were asked for.
+//! Creates Jobs continuously, and checks that each Job runs its pods to completion and no more pods than requested.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::load::pause;
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const MAKE_EVERY: Duration = Duration::from_secs(5);
-/// So that a long run does not fill the cluster with them.
+/// The maximum number of Jobs, so that a long run does not fill the cluster with them.
 const MAX_JOBS: u64 = 60;
 const MAX_COMPLETIONS: u64 = 4;
 /// The pods' label with the Job's name.
 pub const LABEL: &str = "batch.kubernetes.io/job-name";
 
-/// Makes one now and then, asking again until it is known to be there.
+/// Creates a Job from time to time, and retries each request until the Job is known to exist.
 pub async fn make(mut masters: Masters) {
     for number in 0..MAX_JOBS {
         pause(&mut masters.random, MAKE_EVERY).await;
@@ -49,7 +49,7 @@ pub async fn make(mut masters: Masters) {
     }
 }
 
-/// Whether all are complete, and each by as many pods as it wanted.
+/// Checks that all Jobs are complete, each with the requested number of pods.
 pub async fn are_complete(kube: &Kube) -> Result<()> {
     let mut api = kube.api(0);
     let jobs: Json = serde_json::from_slice(&api.get(JOBS, CALL_LIMIT).await?)?;

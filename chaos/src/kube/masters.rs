@@ -1,4 +1,4 @@
-//! One client: a connection to one master, another one after a failure.
+//! A client of the Kubernetes workload. It uses one master, and switches to another after a failure.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::cluster::Api;
 use crate::history::{Call, Operation, Outcome, Transaction};
 
 const RETRY: Duration = Duration::from_millis(50);
-/// Calls after which a client moves though nothing failed, in the mean.
+/// The mean number of calls after which a client switches masters without a failure.
 const MOVE_EVERY: u64 = 50;
 
 pub struct Masters {
@@ -43,7 +43,7 @@ impl Masters {
         self.kube.shared.stopping.get()
     }
 
-    /// The next call goes to another master.
+    /// Makes the next call go to another master.
     pub async fn leave(&mut self) {
         let count = self.kube.masters.len();
         self.member = (self.member + 1 + self.random.index(count.max(2) - 1)) % count;
@@ -51,7 +51,7 @@ impl Masters {
         sleep(RETRY).await;
     }
 
-    /// One attempt, without a record.
+    /// Sends one request, without retrying it or recording it in the history.
     pub async fn call(&mut self, method: Method, path: &str, body: &str) -> Result<(u16, Bytes)> {
         if self.random.below(MOVE_EVERY) == 0 {
             self.leave().await;
@@ -67,7 +67,8 @@ impl Masters {
         self.api.watch(path, CALL_LIMIT).await
     }
 
-    /// One attempt, recorded. `outcome` reads the response; what it does not understand is unknown.
+    /// Sends one request and records it in the history. `outcome` interprets the response; if it returns `None`, the outcome is recorded as
+    /// unknown.
     pub async fn record(
         &mut self,
         (method, path, body): (Method, &str, &str),

@@ -12,7 +12,7 @@ use crate::history::{By, Condition, Event, Key, Outcome, Seen, Space, Transactio
 use crate::load::pause;
 
 pub const PATH: &str = "/api/v1/namespaces/default/configmaps";
-/// Objects in use at a time, and how often one is called upon before it is left.
+/// The number of objects that are in use at a time.
 const SLOTS: usize = 4;
 const CALLS_PER_OBJECT: u32 = 120;
 const PREFIX: &str = "chaos-";
@@ -82,7 +82,7 @@ async fn one(masters: &mut Masters, key: Key) {
     masters.record(request, transaction, written).await;
 }
 
-/// A conflict says nothing of the revision at which it was found.
+/// Converts the response of a write to an outcome. A conflict gets revision 0, because its response has no revision.
 fn written(status: u16, body: &[u8]) -> Option<Outcome> {
     let (revision, succeeded) = match status {
         200 | 201 => (revision(&serde_json::from_slice(body).ok()?).ok()?, true),
@@ -96,7 +96,7 @@ fn written(status: u16, body: &[u8]) -> Option<Outcome> {
     })
 }
 
-/// A consistent list of the one object: its version is that of the store.
+/// Reads one object through a consistent list, whose resourceVersion is the store's revision.
 async fn read(masters: &mut Masters, key: Key) -> Option<Option<Seen>> {
     let path = format!("{PATH}?fieldSelector=metadata.name%3D{}", name(key));
     let transaction = Transaction {
@@ -130,7 +130,7 @@ pub fn revision(object: &Json) -> Result<i64> {
     Ok(version.context("a resourceVersion")?.parse()?)
 }
 
-/// A register's object as a change of it.
+/// Converts the ConfigMap of a register to the put event that produced it.
 pub fn event(object: &Json) -> Result<Event> {
     let name = object["metadata"]["name"].as_str().context("a name")?;
     let number = name.strip_prefix(PREFIX).context("one of ours")?.parse()?;

@@ -1,5 +1,5 @@
-//! A Deployment and a StatefulSet that are scaled and updated all the time, and nodes without containers: pods that are
-//! bound to them run as soon as they are seen, and are gone as soon as they shall be.
+//! A Deployment and a StatefulSet that are continuously scaled and updated, and fake nodes without containers. A pod on a fake node is
+//! reported as running as soon as it is seen, and is removed as soon as it is terminating.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::cluster::Api;
 use crate::failover::node;
 use crate::load::pause;
 
-/// Kind, resource and name of what makes pods; the name is also the pods' label.
+/// The kind, resource and name of each workload. The name is also the label of its pods.
 pub const WORKLOADS: [(&str, &str, &str); 2] = [
     ("Deployment", "deployments", "front"),
     ("StatefulSet", "statefulsets", "db"),
@@ -23,10 +23,10 @@ const APPS: &str = "/apis/apps/v1/namespaces/default";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT: Duration = Duration::from_secs(10);
 const CHANGE_EVERY: Duration = Duration::from_secs(3);
-/// A node that is not heard of for 40 s counts as lost.
+/// The interval between the fake nodes' heartbeats. A node without a heartbeat for 40 s counts as lost.
 const BEAT_EVERY: Duration = Duration::from_secs(5);
 const MAX_REPLICAS: u64 = 12;
-/// A watch that says nothing for so long is begun again.
+/// The idle time after which a watch is restarted.
 const SILENCE: Duration = Duration::from_secs(4);
 
 pub fn path(resource: &str, name: &str) -> String {
@@ -55,7 +55,7 @@ pub async fn create(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// Scales or updates them now and then.
+/// Scales or updates the workloads from time to time.
 pub async fn change(mut masters: Masters) {
     while !masters.stopping() {
         let (_, resource, name) = *masters.random.pick(&WORKLOADS);
@@ -73,7 +73,7 @@ pub async fn change(mut masters: Masters) {
     }
 }
 
-/// Heartbeats of the nodes until told to stop.
+/// Sends the fake nodes' heartbeats until told to stop.
 pub async fn beat(mut masters: Masters) {
     while !masters.kube.stopping_pods.get() {
         for name in NODES {
@@ -92,7 +92,7 @@ pub async fn beat(mut masters: Masters) {
     }
 }
 
-/// Plays the nodes until told to stop.
+/// Simulates the kubelets of the fake nodes until told to stop.
 pub async fn run_node(mut masters: Masters) {
     while !masters.kube.stopping_pods.get() {
         // It begins again with a list, like any kubelet.
@@ -199,7 +199,7 @@ async fn serve_pod(masters: &mut Masters, pod: &Json) -> Result<()> {
         .map(drop)
 }
 
-/// The containers of a Job's pod end well as soon as they have begun.
+/// Reports a Job's pod as Succeeded, as if its containers had exited at once.
 async fn finish(masters: &mut Masters, name: &str) -> Result<()> {
     let status = json!({"status": {"phase": "Succeeded"}});
     masters

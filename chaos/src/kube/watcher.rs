@@ -1,4 +1,4 @@
-//! Watchers of the registers: each follows one master and goes on at another from where it stopped.
+//! Watchers of the registers. Each watches one master, and resumes on another master from its last revision.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use super::masters::Masters;
 use super::objects::{PATH, event, revision};
 use crate::history::{Mark, Response, Session, Space};
 
-/// A master that says nothing for so long is left: it may be cut off.
+/// The idle time after which a watcher leaves its master, which may be partitioned.
 const SILENCE: Duration = Duration::from_secs(4);
-/// Events after which a watcher leaves for no reason, in the mean.
+/// The mean number of events after which a watcher switches masters without a failure.
 const LEAVE_EVERY: u64 = 400;
 
 /// Watches until the last revision has come.

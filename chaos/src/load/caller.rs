@@ -1,4 +1,4 @@
-//! One client: a connection to one member, another one after a failure, and a record of every call.
+//! A client of the store workload. It uses one member, switches to another after a failure, and records every call.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::history::{Call, Condition, Key, Operation, Outcome, Seen, Transaction
 
 /// A call without a response is given up after this.
 const CALL_LIMIT: Duration = Duration::from_secs(4);
-/// Before the next member is tried when one cannot be reached.
+/// The delay before trying the next member when a member is unreachable.
 const RETRY: Duration = Duration::from_millis(50);
-/// Calls after which a client moves to another member though nothing failed, in the mean.
+/// The mean number of calls after which a client switches members without a failure.
 const MOVE_EVERY: u64 = 50;
 
 pub struct Caller {
@@ -66,14 +66,14 @@ impl Caller {
         self.client.clone()
     }
 
-    /// The next call goes to another member.
+    /// Makes the next call go to another member.
     fn leave(&mut self) {
         self.client = None;
         let step = 1 + self.random.index(self.shared.urls.len().max(2) - 1);
         self.member = (self.member + step) % self.shared.urls.len();
     }
 
-    /// Calls and records; none if the run ends before the call is made.
+    /// Makes a call and records it in the history. Returns `None` if the run ends before the call is made.
     pub async fn call(&mut self, call: Call) -> Option<Outcome> {
         let client = self.client().await?;
         let member = self.member;
@@ -101,7 +101,7 @@ impl Caller {
         Outcome::Unknown { error }
     }
 
-    /// What the transaction saw, and whether it succeeded; none without a response.
+    /// Runs a transaction, and returns whether it succeeded and what it read, or `None` without a response.
     pub async fn transact(
         &mut self,
         transaction: Transaction,
@@ -122,7 +122,8 @@ impl Caller {
         self.transact(transaction).await.map(|(_, seen)| seen)
     }
 
-    /// Writes under conditions; without success it sees what is there instead.
+    /// Makes a conditional write, and returns whether it succeeded. If the conditions fail, the transaction reads the current values
+    /// instead.
     pub async fn write(
         &mut self,
         conditions: Vec<Condition>,
@@ -144,7 +145,7 @@ impl Caller {
             .map(|(succeeded, _)| succeeded)
     }
 
-    /// A lease and the seconds it was promised for.
+    /// Makes a lease call, and returns the lease ID and its granted TTL in seconds.
     pub async fn lease(&mut self, call: Call) -> Option<(i64, i64)> {
         match self.call(call).await? {
             Outcome::Lease { lease, ttl_seconds } => Some((lease, ttl_seconds)),

@@ -1,6 +1,6 @@
-//! Candidates for leadership by a key that is bound to a lease, and what only a leader may write.
+//! Election candidates that compete for a key with a lease, and make fenced writes while they lead.
 //!
-//! A leader goes on writing after it has stopped keeping its lease alive, until it is refused: that is what fences are for.
+//! A leader keeps writing after it has stopped renewing its lease, until a write is rejected. That is the case that fencing exists for.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::history::{By, Call, Condition, Key, Space, Transaction, Value};
 const TTL_SECONDS: i64 = 2;
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 const CAMPAIGN_EVERY: Duration = Duration::from_millis(300);
-/// Writes between two heartbeats.
+/// The number of fenced writes between two lease keepalives.
 const WRITES_PER_KEEPALIVE: u64 = 3;
 
 pub async fn run(mut caller: Caller) {

@@ -1,4 +1,4 @@
-//! Clients at leases: granted, bound to some keys, kept alive for a while, then revoked or left to end.
+//! Lease clients. Each grants a lease, attaches some keys, keeps it alive for a while, and then revokes it or lets it expire.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,10 +9,10 @@ use super::pause;
 use crate::history::{Call, Key, Space, Transaction};
 
 const KEEP_EVERY: Duration = Duration::from_millis(1000);
-/// Before the next lease.
+/// The mean pause before a client grants its next lease.
 const REST: Duration = Duration::from_millis(500);
 
-/// `leases` counts those of all clients.
+/// Runs one lease client until the run stops. `leases` counts the leases of all clients.
 pub async fn run(mut caller: Caller, leases: Rc<Cell<u32>>) {
     while !caller.stopping() {
         one(&mut caller, &leases).await;

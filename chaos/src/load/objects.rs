@@ -1,5 +1,5 @@
-//! Clients at registers, lists and pairs. An object is used for a while and then left for a new one, which keeps what a
-//! checker must search small.
+//! Clients that use registers, lists and pairs. Each object is used for a while and then replaced by a new one, which keeps a checker's
+//! search space small.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,14 +9,14 @@ use super::caller::Caller;
 use super::pause;
 use crate::history::{By, Condition, Key, Seen, Space, Transaction, Value};
 
-/// Objects of each space that are in use at a time.
+/// The number of registers that are in use at a time.
 const REGISTERS: usize = 6;
 const LISTS: usize = 3;
 const PAIRS: usize = 3;
-/// Calls after which an object is left.
+/// The number of calls after which an object is replaced by a new one.
 const CALLS_PER_OBJECT: u32 = 150;
 
-/// The objects in use: how often each place was called upon.
+/// The number of calls that each slot has had, which determines the object that is currently in use there.
 #[derive(Default)]
 pub struct Objects {
     registers: [Cell<u32>; REGISTERS],
@@ -24,7 +24,7 @@ pub struct Objects {
     pairs: [Cell<u32>; PAIRS],
 }
 
-/// The object that is in use at one of the places.
+/// Counts a call for `slot`, and returns the number of the object that is currently in use there.
 fn number(slots: &[Cell<u32>], slot: usize) -> u32 {
     let calls = slots[slot].get();
     slots[slot].set(calls + 1);
@@ -72,7 +72,7 @@ async fn register(caller: &mut Caller, number: u32) {
     }
 }
 
-/// The key is as it was seen, asked for in one of the ways.
+/// Builds the condition that the key is unchanged since it was seen. It compares either the value or the modification revision, at random.
 fn condition(caller: &mut Caller, key: Key, seen: Option<&Seen>) -> Condition {
     let modified = seen.map_or(0, |seen| seen.mod_revision);
     Condition {

@@ -1,5 +1,5 @@
-//! Watchers: each follows one member, leaves it now and then or when it falls silent, and goes on at another from where
-//! it stopped, or from some way back.
+//! Watchers of the store. Each watches one member, and switches to another from time to time or when the stream is idle. It resumes from
+//! its last revision, or from somewhat earlier.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::{Shared, wire};
 use crate::cluster::connect;
 use crate::history::{Event, Gone, Mark, PREFIX, Response, Session, Space};
 
-/// A member that says nothing for so long is left: it may be cut off.
+/// The idle time after which a watcher leaves its member, which may be partitioned.
 const SILENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
-/// Messages after which a watcher leaves for no reason, in the mean.
+/// The mean number of messages after which a watcher switches members without a failure.
 const LEAVE_EVERY: u64 = 2000;
-/// How far back it then begins, at most, in revisions.
+/// The maximum number of revisions that a watcher goes back when it resumes.
 const MAX_REWIND: u64 = 500;
 /// How long a watch may take to begin.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
     }
 }
 
-/// One stream, until it fails, falls silent, is left, or has come to the end.
+/// Reads one watch stream until it fails, is idle, is left on purpose, or reaches the last revision.
 async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> Result<()> {
     let url = &shared.urls[session.member];
     let prefix = session.space.map_or(PREFIX.to_owned(), Space::prefix);
@@ -116,7 +116,7 @@ async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> 
     }
 }
 
-/// Silence at the end is the end, if the member itself has come that far.
+/// Marks an idle session as complete at the end of the run, if its member has reached the revision `last`.
 async fn end(shared: &Shared, session: &mut Session, last: i64) -> Result<()> {
     let url = &shared.urls[session.member];
     let read = pb::RangeRequest {
@@ -156,7 +156,7 @@ pub async fn open(url: &str, prefix: &str, start_revision: i64, prev_kv: bool) -
     connect(url).await?.stream("Watch/Watch", &first).await
 }
 
-/// The store's own history up to a revision, as one member tells it.
+/// Reads the store's own history up to the revision `last` from one member.
 pub async fn history(url: &str, last: i64) -> Result<Vec<Event>> {
     let mut events: Vec<Event> = Vec::new();
     if last <= 1 {

@@ -1,4 +1,4 @@
-//! Between the history's terms and etcd's messages.
+//! Converts between the history's types and etcd's messages.
 
 use anyhow::{Context, Result, bail};
 use bench::Client;
@@ -7,7 +7,7 @@ use xebec_proto::mvccpb;
 
 use crate::history::{By, Call, Condition, Event, Key, Outcome, Seen, Transaction, Value};
 
-/// Calls, and tells the response in the history's terms.
+/// Makes a call through the etcd API, and converts the response to an `Outcome`.
 pub async fn call(client: &Client, call: &Call) -> Result<Outcome> {
     match call {
         Call::Transaction(transaction) => transact(client, transaction).await,
@@ -176,7 +176,7 @@ pub fn seen(kv: &mvccpb::KeyValue) -> Seen {
     }
 }
 
-/// An event, and the key as it was before, if the watcher was told.
+/// Converts an etcd event, and returns it with the key's previous state if the event includes that.
 pub fn event(event: &mvccpb::Event) -> Result<(Event, Option<Seen>)> {
     let kv = event.kv.as_ref().context("an event without a key")?;
     let Some(key) = Key::parse(&kv.key) else {

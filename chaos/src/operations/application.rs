@@ -1,4 +1,4 @@
-//! What runs in the cluster: an add-on whose pod serves a file of its local volume at the pool's address.
+//! The test application: an add-on whose pod serves a file from its local volume at the load balancer pool's address.
 
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
@@ -12,7 +12,8 @@ use crate::cluster::Cluster;
 use crate::volumes::IMAGE;
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
-/// A volume that was replaced by an empty one gets another value.
+/// The pod's script, which stores a random ID in the volume once and serves it. A volume that was replaced by an empty one gets a different
+/// ID.
 const SERVE: &str =
     "[ -s /data/id ] || cat /proc/sys/kernel/random/uuid >/data/id; exec httpd -f -p 8080 -h /data";
 
@@ -54,7 +55,7 @@ pub async fn install(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-/// What a client outside the cluster reads.
+/// Returns the volume's data, as a client outside the cluster reads it from the application.
 pub async fn volume_data(cluster: &Cluster) -> Result<String> {
     let read = async {
         let mut stream = TcpStream::connect((cluster.network.pool_address(), 80)).await?;

@@ -13,7 +13,8 @@ use crate::cluster::Cluster;
 const ETCD_PORT: u16 = 2379;
 const FRAME_HEADER_BYTES: usize = 5;
 
-/// Only the question is retried: a difference fails even if a master would repair it.
+/// Checks that all masters have the same hash at one revision. Only failed requests are retried: a difference is an error, even if a master
+/// would repair it.
 pub async fn check(cluster: &Cluster) -> Result<()> {
     let ask = async || tokio::time::timeout(CALL_LIMIT, comparable(cluster)).await?;
     let (revision, hashes) = until(SETTLE_LIMIT, ask).await?;

@@ -1,4 +1,4 @@
-//! What no procedure may change unless it says so: the cluster's settings, its objects, and the volume's data.
+//! The state that a procedure may change only if it declares so: the cluster's settings, its objects, and the volume's data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use super::{Procedure, application, list};
 use crate::cluster::Cluster;
 
-/// The settings are in the ConfigMap `kube-system/xebec-config`.
+/// The collections that the inventory lists. They include the cluster's settings, which are in the ConfigMap `kube-system/xebec-config`.
 const LISTS: &[&str] = &[
     "/api/v1/namespaces",
     "/api/v1/nodes",
@@ -37,7 +37,8 @@ const FIELDS: &[&str] = &[
     "/status/containerStatuses/0/containerID",
 ];
 
-/// These keys are compared on their own, so that a change of one does not excuse a change of the settings.
+/// The keys of the settings' ConfigMap that are compared separately, so that an allowed change to one of them does not hide a change of the
+/// settings.
 const BESIDE_SETTINGS: [&str; 2] = ["cluster-ca", "store-cluster-id"];
 /// ConfigMaps that publish the CA.
 const WITH_CA: &[&str] = &[
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_changes_that_a_procedure_announces_pass() {
+    fn inventory_accepts_only_the_changes_that_a_procedure_declares() {
         let (settings, ca) = (
             "configmaps/kube-system/xebec-config",
             "configmaps/shop/kube-root-ca.crt",

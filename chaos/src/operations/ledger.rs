@@ -7,20 +7,20 @@ use anyhow::{Result, ensure};
 /// The writes of one client that sends one at a time.
 #[derive(Clone, Default)]
 pub struct Ledger {
-    /// Whether a write must exist or must not. Nothing is known about the others.
+    /// For each write whose state is known, whether it must exist or must be absent.
     exists: BTreeMap<u64, bool>,
     /// The last write that was sent.
     last: u64,
-    /// Up to here, an acknowledgement may come from a cluster that has since been replaced.
+    /// The last write whose acknowledgement may come from a cluster that has since been replaced.
     replaced_up_to: u64,
 }
 
-/// A state that the cluster can go back to.
+/// A saved state to which the cluster can be restored.
 #[derive(Clone)]
 pub struct Checkpoint {
     /// The ledger just before the state was saved.
     pub before: Ledger,
-    /// The last write that was sent when it was complete. None if the state goes on following the cluster.
+    /// The last write that had been sent when the checkpoint was complete, or `None` if the checkpoint keeps following the cluster.
     pub last_possible: Option<u64>,
 }
 
@@ -41,7 +41,8 @@ impl Ledger {
         }
     }
 
-    /// The former masters have all stopped. Writes before `first_new` can only have reached them.
+    /// Rolls the ledger back to a checkpoint, once all former masters have stopped. Writes before `first_new` can only have reached those
+    /// masters.
     pub fn go_back(&mut self, to: &Checkpoint, first_new: u64) {
         self.exists.clone_from(&to.before.exists);
         let undone = to.last_possible.map_or(first_new, |last| last + 1)..first_new;

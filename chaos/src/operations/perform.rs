@@ -9,7 +9,8 @@ use super::ledger::Checkpoint;
 use super::{Backup, Operator, Procedure, SETTLE_LIMIT, writer};
 use crate::cluster::Api;
 
-/// A copy runs beside the cluster for at least so many writes, which is longer than the election of an address takes.
+/// The minimum number of writes during which a test copy runs beside the cluster. They take longer than the election of an address's
+/// holder.
 const WRITES_BESIDE_A_COPY: u64 = 15;
 
 impl Operator {
@@ -60,7 +61,7 @@ impl Operator {
         self.cluster.xebec(master, &arguments).await.map(drop)
     }
 
-    /// The command is rejected until all masters have applied the first step.
+    /// Finishes a rotation, retrying the command, which is rejected until all masters have applied the first step.
     async fn finish(&self, master: usize, rotation: &str) -> Result<()> {
         let line = format!("certificate {rotation} --finish");
         until(SETTLE_LIMIT, async || self.xebec(master, &line).await).await
@@ -106,7 +107,7 @@ impl Operator {
         .await
     }
 
-    /// Waits until the continuous backup reaches beyond the present.
+    /// Waits until the continuous backup covers the current time.
     async fn await_backup(&self, master: usize) -> Result<()> {
         let (now, folder) = (Timestamp::now(), self.cluster.backup_flag()?);
         until(SETTLE_LIMIT, async || {
@@ -169,7 +170,7 @@ impl Operator {
         cluster.rejoin_all(master).await
     }
 
-    /// The last writes may be missing on the member that the cluster is recovered from.
+    /// Kills all members, and notes in the ledger that the last writes may be missing on the member from which the cluster is recovered.
     async fn lose_all_members(&mut self) -> Result<()> {
         let before = self.writer.ledger().clone();
         self.await_writes(5).await?;
@@ -210,7 +211,7 @@ impl Operator {
         Ok(std::fs::remove_dir_all(copy.data())?)
     }
 
-    /// Masters go first in an upgrade, and nodes in a rollback.
+    /// Restarts all machines with the newer or the older program. Masters go first in an upgrade, and nodes go first in a rollback.
     async fn restart_all(&mut self, newer: bool) -> Result<()> {
         let hosts = self.cluster.agent_host(self.cluster.agents.len());
         for step in 0..hosts {

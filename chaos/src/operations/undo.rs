@@ -10,10 +10,10 @@ use crate::cluster::Api;
 use crate::volumes::IMAGE;
 
 const NAMESPACES: &str = "/api/v1/namespaces";
-/// Of the namespace and of each object. Every round uses it again, so an undo must find the last deletion.
+/// The name of the namespace and of each object in it. Every round reuses the name, so an undo must find the most recent deletion.
 const NAME: &str = "mistake";
 
-/// Each with the path of its collection.
+/// Returns the objects to delete and recover, each with the path of its collection.
 fn objects() -> [(&'static str, Json); 4] {
     let (metadata, labels) = (json!({"name": NAME}), json!({"app": NAME}));
     let pod = json!({"metadata": {"labels": labels}, "spec": {
@@ -61,7 +61,7 @@ impl Operator {
     }
 }
 
-/// What an undo must keep. Fails unless exactly one pod runs.
+/// Returns the state that an undo must preserve. Fails unless exactly one pod is running.
 async fn read_running(api: &mut Api) -> Result<Json> {
     let pods = list(api, "/api/v1/namespaces/mistake/pods").await?;
     ensure!(

@@ -1,4 +1,4 @@
-//! What must hold after every procedure.
+//! Verifies the invariants that must hold after every procedure.
 
 use anyhow::{Context, Result, ensure};
 use testbed::until;
@@ -36,7 +36,7 @@ impl Operator {
             .map(drop)
     }
 
-    /// Waits until so many more writes are acknowledged at the masters' address.
+    /// Waits until `count` more writes have been acknowledged at the masters' address.
     pub(super) async fn await_writes(&self, count: u64) -> Result<()> {
         let wanted = self.writer.acknowledged() + count;
         until(SETTLE_LIMIT, async || {

@@ -82,7 +82,7 @@ async fn write(state: Rc<State>) {
     }
 }
 
-/// The writes that a master has.
+/// Returns the numbers of the writes that a master has stored.
 pub async fn stored(api: &mut Api) -> Result<BTreeSet<u64>> {
     let mut numbers = BTreeSet::new();
     for secret in list(api, SECRETS).await? {

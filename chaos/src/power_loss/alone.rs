@@ -1,4 +1,4 @@
-//! A store that is alone loses power: it has all that it ever acknowledged.
+//! Tests that a single-member store keeps every acknowledged write after a power loss.
 
 use std::rc::Rc;
 

@@ -1,5 +1,5 @@
-//! Clients that write to a store, and remember by how much its disk's record had grown when they asked and when they were
-//! answered: so it is known what a store that lost power at a moment of the record must have, and what it may have.
+//! Clients that write to a store, and note the length of its disk trace at each request and each response. This determines, for a power
+//! loss at any point of the trace, which writes the store must have and which it may have.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,19 +15,19 @@ use tokio::task::JoinSet;
 use xebec_proto::etcdserverpb as pb;
 
 const CLIENTS: usize = 8;
-/// Each client's own.
+/// The number of keys that each client owns.
 const KEYS: u64 = 12;
 const COMPACT_EVERY: usize = 300;
-/// Bytes of values: small, middling and large ones.
+/// The possible sizes of values in bytes, from small to large.
 const VALUE_BYTES: [u64; 4] = [40, 2_000, 60_000, 900_000];
 
-/// One write to one key; the next to this key is asked for after this one's end.
+/// One write to one key. The next write to the same key starts only after this one has ended.
 struct Attempt {
-    /// None: the key is deleted.
+    /// The value to write, or `None` to delete the key.
     value: Option<Bytes>,
-    /// Length of the record when it was asked for.
+    /// The length of the disk trace when the write was sent.
     asked: u64,
-    /// And when it was acknowledged, if it was.
+    /// The length of the disk trace when the write was acknowledged, if it was.
     acknowledged: Option<u64>,
 }
 
@@ -37,7 +37,7 @@ pub struct Clients {
     attempts: RefCell<BTreeMap<String, Vec<Attempt>>>,
     random: RefCell<Random>,
     replies: Cell<usize>,
-    /// Of values.
+    /// The total bytes of the values that were acknowledged.
     bytes: watch::Sender<u64>,
     tasks: RefCell<JoinSet<()>>,
 }
@@ -55,12 +55,12 @@ impl Clients {
         }
     }
 
-    /// Writes that were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn replies(&self) -> usize {
         self.replies.get()
     }
 
-    /// Reads everything: whatever was read once must stay, acknowledged or not.
+    /// Reads all keys, and treats each value found as acknowledged: a value that was read once must persist.
     pub async fn read(&self) -> Result<()> {
         let found = everything(&self.url).await?;
         let now = self.recorded()?;
@@ -75,7 +75,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Has clients write until the store ends, and waits until so much more was acknowledged.
+    /// Starts the clients, which write until the store exits, and waits until `bytes` more bytes have been acknowledged.
     pub async fn write(self: Rc<Self>, bytes: u64) -> Result<()> {
         let mut acknowledged = self.bytes.subscribe();
         let until = *acknowledged.borrow() + bytes;
@@ -102,7 +102,7 @@ impl Clients {
         while tasks.join_next().await.is_some() {}
     }
 
-    /// Ends the clients, whatever they wait for.
+    /// Stops the clients, even if they are waiting for a response.
     pub async fn stop(&self) {
         self.tasks.take().shutdown().await;
     }
@@ -192,8 +192,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Whether the store has what it must have, and nothing that it cannot have, if power was lost when the record had
-    /// this length.
+    /// Checks that the store has every write that it must have and none that it cannot have, after a power loss at the trace length
+    /// `moment`.
     pub async fn check(&self, url: &str, moment: u64) -> Result<()> {
         let found = everything(url).await?;
         let attempts = self.attempts.borrow();
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_must_be_there_and_what_was_asked_for_may_be() {
+    fn acknowledged_writes_must_survive_and_unacknowledged_writes_may() {
         let attempts = [
             attempt(Some("a"), 10, Some(20)),
             attempt(None, 30, Some(40)),

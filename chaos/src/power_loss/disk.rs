@@ -1,9 +1,9 @@
-//! A disk as it may be after a loss of power: what was synced is there, of all else any part may be.
+//! Models a disk after a power loss: synced changes are present, and any part of the other changes may be.
 //!
-//! A sync of a file covers its bytes and its size, a sync of a folder the names in it, and neither more: that is all that
-//! POSIX promises, and less than most file systems do. Names of one folder change on the disk in the order in which they
-//! were changed, as with every journal; bytes in any. Only a file's end moves no further than its bytes are written (ordered
-//! data, the default of ext4, XFS and Btrfs): RocksDB counts on that for the end of its MANIFEST.
+//! The sync of a file covers only its bytes and its size, and the sync of a folder only the names in it. That is all that POSIX promises,
+//! and less than most file systems do. The names in one folder reach the disk in the order of their changes, as with every journal; bytes
+//! reach it in any order. The one exception is that a file's size never exceeds its written bytes (ordered data, the default of ext4, XFS
+//! and Btrfs), which RocksDB relies on for the end of its MANIFEST.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, DirBuilder};
@@ -17,7 +17,7 @@ use testbed::Random;
 
 use super::record::{Name, Record};
 
-/// Parts of this size reach a disk whole or not at all, in any order.
+/// The sector size. Each sector reaches the disk atomically, but sectors do so in any order.
 const SECTOR: usize = 512;
 
 /// Which of the changes that were not synced are on the disk.
@@ -25,9 +25,9 @@ const SECTOR: usize = 512;
 pub enum Kept {
     None,
     All,
-    /// Those before a moment, and a part of the one in which it falls; for each file another moment.
+    /// The unsynced changes before a random moment survive, and part of the change at that moment. The moment differs for each file.
     Earlier,
-    /// Any of them, each perhaps in part.
+    /// Any subset of the unsynced changes survives, each perhaps only in part.
     Any,
 }
 
@@ -46,7 +46,7 @@ enum Named {
     Rename(Name, Name),
 }
 
-/// What is on the disk for certain, and what was changed since: each with the number of its record.
+/// The durable state of a file or folder, and the unsynced changes since then, each with the number of its trace record.
 struct Pending<S, C> {
     synced: S,
     changes: Vec<(usize, C)>,
@@ -60,17 +60,17 @@ enum Node {
 #[derive(Default)]
 pub struct Disk {
     nodes: Vec<Node>,
-    /// An inode's number is used again once its file is gone.
+    /// The file or folder that each inode number currently refers to. A number is reused once its file is deleted.
     inodes: HashMap<u64, usize>,
     root: usize,
-    /// Records taken.
+    /// The number of trace records that have been applied.
     taken: usize,
-    /// Where syncs that go on have begun.
+    /// The trace position at which each sync in progress began.
     syncs: HashMap<(u64, u64), usize>,
 }
 
 impl Disk {
-    /// Takes the next record.
+    /// Applies the next trace record to the model.
     pub fn take(&mut self, record: &Record) -> Result<()> {
         self.taken += 1;
         match record {
@@ -170,7 +170,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the disk after a loss of power now, at `path`, which does not exist.
+    /// Creates the folder `path`, which must not exist, with the content that a power loss at this point would leave.
     pub fn write(&self, path: &Path, kept: Kept, random: &mut Random) -> Result<()> {
         self.write_node(self.root, path, kept, random)
     }
@@ -285,7 +285,7 @@ impl Bytewise {
         }
     }
 
-    /// Where the bytes that it brings end.
+    /// Returns the offset at which the bytes written by this change end.
     fn end(&self) -> usize {
         match self {
             Self::Write { offset, bytes } => offset + bytes.len(),
@@ -294,7 +294,7 @@ impl Bytewise {
         }
     }
 
-    /// Applies a part: up to any byte, or, of what the file has, any of its sectors.
+    /// Applies this change as a torn write: either up to a random byte, or random sectors within the file's current size.
     fn tear(&self, random: &mut Random, content: &mut Vec<u8>) {
         let Self::Write { offset, bytes } = self else {
             return self.apply(content);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_is_there_and_nothing_else_need_be() {
+    fn synced_changes_survive_and_unsynced_changes_may_be_lost() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_the_old_one_or_the_new_one() {
+    fn after_a_rename_the_name_has_either_the_old_or_the_new_file() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_does_not_end_behind_bytes_that_are_missing() {
+    fn file_size_never_extends_past_missing_bytes() {
         let mut disk = Disk::default();
         disk.take(&Record::Root { folder: 1 }).unwrap();
         file(&mut disk, 2, "a");

@@ -1,4 +1,4 @@
-//! When power is lost, and what of that which was not synced is there afterwards.
+//! Chooses the points in a trace at which power is lost, and which unsynced changes survive.
 
 use std::path::Path;
 
@@ -8,15 +8,16 @@ use testbed::Random;
 use super::disk::{Disk, KEPT, Kept};
 use super::record::Traced;
 
-/// A loss of power.
+/// One simulated power loss.
 #[derive(Clone, Copy, Debug)]
 pub struct Point {
-    /// Records before it.
+    /// The number of trace records before the power loss.
     pub records: usize,
     pub kept: Kept,
 }
 
-/// So many, in order, after `first` records at least: half of them where names of files change, or soon after.
+/// Chooses `count` power loss points in ascending order, none before the record `first`. Half of them are at or soon after a change of file
+/// names.
 pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Random) -> Vec<Point> {
     let names: Vec<usize> = (first..records.len())
         .filter(|at| records[*at].record.is_of_names())
@@ -38,7 +39,7 @@ pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Rando
         .collect()
 }
 
-/// The disk, from one loss of power to the next.
+/// Replays a trace on the disk model, from one power loss to the next.
 pub struct Replay<'a> {
     records: &'a [Traced],
     taken: usize,
@@ -60,7 +61,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Leaves in `folder` what a loss of power leaves; returns how long the record was then.
+    /// Writes the disk's state after a power loss at `point` to `folder`, and returns the length of the trace at that point.
     pub fn lose_power(&mut self, point: &Point, folder: &Path) -> Result<u64> {
         for traced in &self.records[self.taken..point.records] {
             self.disk.take(&traced.record)?;
@@ -74,7 +75,7 @@ impl<'a> Replay<'a> {
         Ok(self.records[self.taken - 1].end)
     }
 
-    /// What was found there.
+    /// Records the result of checking the power loss at `point`, and prints it if it is a failure.
     pub fn note(&mut self, point: &Point, found: Result<()>) {
         if let Err(error) = found {
             println!("  {point:?}: {error:#}");
@@ -82,7 +83,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// How often power was lost; an error if that did harm.
+    /// Returns the number of simulated power losses, or an error if the check of any of them failed.
     pub fn end(self) -> Result<usize> {
         ensure!(
             self.failures == 0,

@@ -1,4 +1,4 @@
-//! What a process asked of its disk, as the library disk-trace has recorded it; the format is described there.
+//! Parses the trace of a process's disk operations that the library disk-trace has recorded. That library describes the format.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 
 pub type Name = Vec<u8>;
 
-/// Inodes name files and folders.
+/// One operation in a disk trace. Inode numbers identify files and folders.
 #[derive(Debug)]
 pub enum Record {
     Root {
@@ -57,7 +57,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// It changes which files there are: seldom, and what is hard to get right.
+    /// Returns whether the record changes which files exist. Such changes are rare, and hard to get right.
     pub fn is_of_names(&self) -> bool {
         match self {
             // The reserve of inodes is many numbered files that mean nothing.
@@ -68,7 +68,7 @@ impl Record {
     }
 }
 
-/// A record and the length of the trace with it.
+/// A trace record, and the offset in the trace at which it ends.
 pub struct Traced {
     pub record: Record,
     pub end: u64,

@@ -1,4 +1,4 @@
-//! The record of one member's disk: how it comes about, and whether it is whole.
+//! Records the disk trace of one member, and checks that the trace is complete.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -12,19 +12,19 @@ use super::disk::{Disk, Kept};
 use super::record::{self, Traced};
 use crate::cluster::Member;
 
-/// RocksDB's own log is written by a C stream, which is not recorded, and read by nobody.
+/// The name of RocksDB's own log file. The trace misses it, because it is written through a C stream, but nothing reads it.
 const NOT_RECORDED: &str = "LOG";
 
-/// What the library is told.
+/// The settings of the disk-trace library for one member.
 pub struct Trace {
     shim: PathBuf,
-    /// The folder of the data directory, so that its own name is recorded, too.
+    /// The traced folder. It is the parent of the data directory, so that the creation of the data directory is traced too.
     pub folder: PathBuf,
     pub file: PathBuf,
 }
 
 impl Trace {
-    /// An empty one.
+    /// Creates an empty trace.
     pub fn new(shim: PathBuf, folder: PathBuf, file: PathBuf) -> Result<Self> {
         fs::write(&file, "")?;
         let trace = Self { shim, folder, file };
@@ -47,14 +47,14 @@ impl Trace {
         ]
     }
 
-    /// Ends the member as SIGKILL does, at its next change of a file. The library does it, so that the record is whole.
+    /// Ends the member as SIGKILL does, at its next change of a file. The disk-trace library ends it, so that the trace is complete.
     pub async fn kill(&self, member: &mut Member) -> Result<()> {
         fs::write(self.end_file(), "")?;
         member.ended().await?;
         Ok(fs::remove_file(self.end_file())?)
     }
 
-    /// Takes the record. The folder must follow from it: else calls were made that the library does not see.
+    /// Reads and removes the trace. Fails unless replaying it reproduces the folder, because the library has then missed some calls.
     pub fn read(&self) -> Result<Vec<Traced>> {
         let records = record::read(&self.file)?;
         let mut disk = Disk::default();

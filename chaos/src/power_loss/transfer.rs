@@ -1,5 +1,5 @@
-//! A member that loses power while it joins, is brought up to date by another's whole state, and again after a long absence:
-//! whatever is left of its disk, it comes back, and has what the others have.
+//! Tests a member that loses power while it joins and receives a snapshot from another member, and again when it returns after a long
+//! absence. Whatever is left on its disk, it must come back with the same data as the others.
 
 use std::rc::Rc;
 
@@ -56,7 +56,8 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     store.cluster.stop().await
 }
 
-/// Records until the member knows for ever who it is. Before, the others would have to forget that they have met it.
+/// Returns the number of trace records until the member's identity is durable. After an earlier power loss, the other members would have to
+/// forget that they have met it.
 fn named(records: &[Traced]) -> Option<usize> {
     let mut records = records.iter().enumerate();
     let folder = records.find_map(|(_, traced)| match &traced.record {

@@ -22,7 +22,7 @@ table{border-collapse:collapse;width:100%}td,th{text-align:left;vertical-align:t
 code,pre{font:13px/1.4 ui-monospace,monospace;overflow-wrap:anywhere;white-space:pre-wrap}
 ";
 
-/// `command` runs the same schedule again.
+/// Renders the HTML report of a run. `command` is the command line that reproduces its schedule.
 pub fn page(run: &Run, command: &str) -> String {
     let statistics = Statistics::of(run);
     let (class, verdict) = if run.holds() {

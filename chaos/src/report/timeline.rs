@@ -1,4 +1,4 @@
-//! The timeline as a drawing: throughput, latency, who led and what was done to whom, second by second.
+//! Draws the timeline of a run, second by second: throughput, latency, the leader, and the faults with their targets.
 
 use std::fmt::Write;
 
@@ -11,11 +11,11 @@ const LEFT: f64 = 44.0;
 const STRIP: f64 = 22.0;
 const CHART: f64 = 110.0;
 const GAP: f64 = 26.0;
-/// Pixels; a long run is scrolled.
+/// The minimum width of the timeline, in pixels. The timeline of a long run scrolls.
 const MIN_WIDTH: f64 = 640.0;
 const PER_SECOND: f64 = 4.0;
 const MAX_WIDTH: f64 = 4000.0;
-/// One for each member, told apart by colour-blind eyes as well.
+/// The colour of each member, from a palette that suits colour-blind readers.
 const COLOURS: [&str; 5] = ["#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9"];
 
 /// Calls that ended in one second.
@@ -51,7 +51,7 @@ impl Drawing<'_> {
         let _ = write!(self.out, "<text x={x:.1} y={y:.1}>{}</text>", escape(text));
     }
 
-    /// A bar per second, and a scale.
+    /// Draws a bar chart with one bar per second, and its scale.
     fn chart(&mut self, name: &str, values: &[f64], fill: &str, unit: &str) {
         let top = values.iter().copied().fold(1.0, f64::max);
         self.y += GAP;

@@ -14,13 +14,13 @@ use crate::failover::PODS;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(100);
-/// A watch that says nothing for so long is begun again: its master may be gone without a word.
+/// The idle time after which a watch is restarted, because its master may have died without closing the connection.
 const SILENCE: Duration = Duration::from_secs(4);
 
-/// Names of nodes by the pod's uid.
+/// The names of the nodes that each pod was seen bound to, by the pod's uid.
 pub type Bindings = Rc<RefCell<BTreeMap<String, BTreeSet<String>>>>;
 
-/// Goes on until it is dropped.
+/// Watches pods and records their bindings, until the future is dropped.
 pub async fn watch(mut masters: Vec<Api>, bindings: Bindings) {
     for at in (0..masters.len()).cycle() {
         // The next master's list has what the end of this watch has missed.

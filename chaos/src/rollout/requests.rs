@@ -13,26 +13,26 @@ use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 use parking_lot::Mutex;
 
-/// A request that is not answered for so long is lost.
+/// The timeout after which a request counts as lost.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Between two requests of one client.
+/// The pause between two requests of one client.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Until the Service answers for the first time.
+/// How long to wait for the Service's first response.
 const FIRST_LIMIT: Duration = Duration::from_secs(60);
-/// Lost requests that are reported one by one.
+/// The maximum number of lost requests that are reported individually.
 const MAX_REPORTED: usize = 5;
 
-/// What became of the requests since the last look.
+/// The outcomes of the requests since the counts were last taken.
 #[derive(Default)]
 pub struct Tally {
     pub requests: usize,
     pub lost: usize,
     pub slowest: Duration,
-    /// When the first ones were lost, whom they asked, and why.
+    /// The time, target address and error of the first few lost requests.
     pub told: Vec<(Instant, SocketAddr, String)>,
 }
 
-/// Stopped when dropped.
+/// The running clients of a Service. They stop when this value is dropped.
 pub struct Clients {
     stopping: Arc<AtomicBool>,
     tally: Arc<Mutex<Tally>>,
@@ -40,7 +40,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// One for each host's network namespace, with the addresses that it asks in turn. Begins to count once all of them answer.
+    /// Starts one client in each network namespace, which calls its addresses in turn. Counting begins once all addresses respond.
     pub fn start(hosts: Vec<(PathBuf, Vec<SocketAddr>)>) -> Result<Self> {
         let mut clients = Self {
             stopping: Arc::default(),
@@ -78,7 +78,7 @@ impl Clients {
         Ok(clients)
     }
 
-    /// What was counted since the last look.
+    /// Returns the request counts since the last call, and resets them.
     pub fn take(&self) -> Tally {
         std::mem::take(&mut self.tally.lock())
     }
@@ -94,7 +94,7 @@ impl Drop for Clients {
     }
 }
 
-/// From now on this thread's sockets are those of that host.
+/// Moves this thread into a host's network namespace, so that its new sockets belong to that host.
 fn enter(namespace: &Path) -> Result<()> {
     let file = File::open(namespace).with_context(|| namespace.display().to_string())?;
     Ok(setns(file, CloneFlags::CLONE_NEWNET)?)
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_not_answered_well_is_lost() -> Result<()> {
+    fn request_without_a_successful_response_counts_as_lost() -> Result<()> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let server = std::thread::spawn(move || -> Result<()> {

@@ -1,4 +1,4 @@
-//! The Deployment that is updated and scaled, and the Service in front of it: what is asked for, and whether it is so.
+//! The Deployment that is updated and scaled, and its Service: the requests that change them, and waits for the changes to take effect.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,8 @@ pub const NODE_PORT: u16 = 30080;
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Every container leaves a line in a file of `starts` that is named by its pod's uid: the node it runs on.
+/// Creates the Deployment and its Service. On each start, a container appends its node's name to a file in `starts` that is named by its
+/// pod's uid.
 pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
@@ -80,7 +81,7 @@ pub async fn delete_pod(api: &mut Api, name: &str) -> Result<()> {
         .map(drop)
 }
 
-/// Asks for so many, of another revision if one is named.
+/// Scales the Deployment to `replicas`, and rolls out another revision if `revision` is given.
 pub async fn change(api: &mut Api, replicas: usize, revision: Option<usize>) -> Result<()> {
     let mut patch = json!({"spec": {"replicas": replicas}});
     if let Some(revision) = revision {
@@ -93,7 +94,7 @@ pub async fn change(api: &mut Api, replicas: usize, revision: Option<usize>) -> 
         .map(drop)
 }
 
-/// Waits until so many pods are of the newest revision.
+/// Waits until `wanted` pods have the newest revision.
 pub async fn await_updated(api: &mut Api, wanted: usize, limit: Duration) -> Result<()> {
     eventually(api, limit, async |api| {
         let status = &get(api, DEPLOYMENT).await?["status"];
@@ -119,7 +120,7 @@ pub async fn await_done(api: &mut Api, replicas: usize, limit: Duration) -> Resu
     Ok(Instant::now())
 }
 
-/// Waits until the pods that shall go are gone; the uids of those that stay.
+/// Waits until the terminating pods are gone, and returns the uids of the remaining pods.
 pub async fn await_gone(api: &mut Api, replicas: usize, limit: Duration) -> Result<Vec<String>> {
     eventually(api, limit, async |api| {
         let pods = get(api, &format!("{PODS}?labelSelector=app%3Dweb")).await?;

@@ -16,15 +16,15 @@ use crate::cluster::{Cluster, ask};
 use crate::history::{Event, History, MemberEnd, PREFIX, Space};
 use crate::load::{Shared, watcher};
 
-/// A cluster without faults is whole again within this.
+/// The time within which all members must be back once the faults have ended.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Leases have all ended after this: the longest, once more in full by a new leader, and some.
+/// The time within which all leases must have expired: the longest TTL, the same again after a leader change, and a margin.
 const LEASE_LIMIT: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WATCH_LIMIT: Duration = Duration::from_secs(60);
-/// One member tells the whole history within this.
+/// The timeout for reading the whole history from one member.
 const HISTORY_LIMIT: Duration = Duration::from_secs(120);
-/// Clients go on after the last fault, so that what it left is seen.
+/// How long clients keep running after the last fault, so that they see its effects.
 const AFTER: Duration = Duration::from_secs(2);
 
 pub async fn collect(
@@ -75,7 +75,7 @@ pub async fn collect(
     })
 }
 
-/// Fills in what each member says; the history is that of the first who tells it.
+/// Fills in each member's hash and history digest, and returns the history of the first member that provides one.
 async fn ask_members(members: &mut [MemberEnd], urls: &[String], last: i64) -> Vec<Event> {
     let mut events = Vec::new();
     for (member, url) in members.iter_mut().zip(urls) {
@@ -114,7 +114,7 @@ async fn revision(url: &str) -> Result<i64> {
         .revision)
 }
 
-/// Waits until no key is left that is bound to a lease, or long enough: the checkers say which it was.
+/// Waits until no key with a lease is left, or until the timeout. The checkers report any key that remains.
 async fn await_leases(url: &str) -> Result<()> {
     let deadline = Instant::now() + LEASE_LIMIT;
     while Instant::now() < deadline {
@@ -146,7 +146,7 @@ async fn told(url: &str, last: i64) -> Result<((u32, i64), Vec<Event>)> {
     Ok(((hash.hash, hash.hash_revision), events))
 }
 
-/// The whole history as one line of JSON per item.
+/// Saves the whole history to a file, as one line of JSON per item.
 pub fn save(history: &History, file: &Path) -> Result<()> {
     let mut out = std::io::BufWriter::new(std::fs::File::create(file)?);
     let mut line = |value: serde_json::Value| -> Result<()> {

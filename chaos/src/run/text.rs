@@ -1,4 +1,4 @@
-//! A run in a few lines of text.
+//! Summarizes a run in a few lines of text.
 
 use super::Run;
 use crate::report::Statistics;

@@ -20,7 +20,7 @@ pub const CLASS: &str = "disks";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Its processes. They end when it is dropped.
+/// The running processes of the CSI test driver. They end when this value is dropped.
 pub struct Driver {
     _kept: JoinSet<()>,
 }
@@ -31,7 +31,7 @@ fn socket(agent: &Member) -> PathBuf {
         .join(format!("agent/kubelet/plugins/{NAME}/csi.sock"))
 }
 
-/// Runs one of its processes as a DaemonSet would: again when it has ended, or when its socket went with its node's power.
+/// Runs a driver process as a DaemonSet would: it is restarted when it exits, or when a power cut of its node has removed its socket.
 async fn keep(mut command: Command, socket: PathBuf) {
     let serves = || UnixStream::connect(&socket).is_ok();
     loop {
@@ -53,7 +53,7 @@ fn command(program: &Path, log: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// Starts it, and waits until all nodes know it.
+/// Starts the CSI test driver, and waits until it is registered on all nodes.
 pub async fn start(cluster: &Cluster) -> Result<Driver> {
     let program = beside("csi-driver")?;
     ensure!(program.is_file(), "{} is not built", program.display());

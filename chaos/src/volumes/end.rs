@@ -16,7 +16,7 @@ use crate::history::{History, MemberEnd};
 use crate::{baseline, recovery};
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
-/// All is well again within this after the last fault. A node that was lost is so for 40 s.
+/// The time after the last fault within which the cluster must converge. It allows for the 40 s that a lost node takes.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(120);
 
 pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<History> {
@@ -66,7 +66,7 @@ async fn items(api: &mut Api, path: &str) -> Result<Vec<Json>> {
     Ok(list["items"].as_array().context("items")?.clone())
 }
 
-/// Every wanted pod is there and runs, every claim is bound, and no volume is there without one.
+/// Checks that every desired pod is running, that every claim is bound, and that no volume exists without a claim.
 async fn all_run(api: &mut Api) -> Result<()> {
     for path in [STATEFUL_SETS, DEPLOYMENTS] {
         for object in items(api, path).await? {
@@ -103,7 +103,7 @@ async fn nothing_is_left(api: &mut Api) -> Result<()> {
     Ok(())
 }
 
-/// No volume of a pod is mounted, and no loop device has a file of this agent.
+/// Checks that no pod volume is mounted, and that no loop device uses a file of this agent.
 pub fn nothing_is_mounted(data: &Path) -> Result<()> {
     let data = data.display().to_string();
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;

@@ -1,4 +1,4 @@
-//! What is asked of the cluster: the databases, and pods with volumes that live as long as they do.
+//! The API objects of the volume workload: the databases, and pods with ephemeral volumes.
 
 use std::path::Path;
 
@@ -17,7 +17,8 @@ pub const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
 pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 pub const SCRATCH: &str = "scratch";
 
-/// Values are lines: if the last one is not their number, some are missing. `sync` comes before a value is acknowledged.
+/// The shell script that acts as a database. It stores one value per line, so values are missing if the last value differs from the line
+/// count. It runs `sync` before it acknowledges a value.
 const DATABASE: &str = r#"
 say() { echo "$1 $NODE $POD $HOSTNAME $2" >> /journal/log; }
 touch /data/values
@@ -26,7 +27,7 @@ if [ "$n" = 0 ] || [ "$(tail -n 1 /data/values)" = "$n" ]; then say open "$n"; e
 while n=$((n + 1)) && echo "$n" >> /data/values && sync /data/values; do say wrote "$n"; sleep 0.1; done
 "#;
 
-/// Variables that tell the databases of this run on this node from all other processes.
+/// Returns the environment variables that identify the database processes of this run on this node.
 pub fn marks(journal: &Path, node: &str) -> [String; 2] {
     [
         format!("JOURNAL={}", journal.display()),
@@ -34,7 +35,7 @@ pub fn marks(journal: &Path, node: &str) -> [String; 2] {
     ]
 }
 
-/// Without a name, which only some templates may have. Of the cluster's default class if none is named.
+/// Builds a claim of the given class, or of the cluster's default class. The claim has no name, because only some templates may have one.
 fn claim(labels: &Json, class: Option<&str>) -> Json {
     let mut claim = json!({
         "metadata": {"labels": labels},
@@ -82,12 +83,13 @@ fn stateful_set(
     })
 }
 
-/// The label selector of the databases' pods, and how many there are with so many nodes.
+/// Returns the label selector of the database pods, and their number in a cluster with `nodes` nodes.
 pub fn databases(nodes: usize) -> (String, usize) {
     ("app in (near,far)".to_owned(), 2 * nodes)
 }
 
-/// Databases whose volumes stay on their nodes, others whose volumes follow them, and no scratch pods yet.
+/// Creates the databases whose volumes stay on their nodes, those whose volumes follow their pods, and the scratch Deployment with zero
+/// replicas.
 pub async fn create(api: &mut Api, journal: &Path, host: &Path, nodes: usize) -> Result<()> {
     let near = stateful_set("near", journal, host, nodes, None);
     let far = stateful_set("far", journal, host, nodes, Some(driver::CLASS));
@@ -128,7 +130,7 @@ pub fn scratch(name: &str) -> Json {
     })
 }
 
-/// The claim of a [`scratch`] pod.
+/// Returns the name of a [`scratch`] pod's claim.
 pub fn claim_of(pod: &str) -> String {
     format!("{pod}-data")
 }

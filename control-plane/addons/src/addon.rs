@@ -1,4 +1,4 @@
-//! What the cluster knows about one file, and how a master's copy of the file changes that. Pure.
+//! The cluster's record of one add-on file, and how a master's copy of the file updates that record. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +13,16 @@ use crate::objects::ObjectId;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Addon {
-    /// Its path in the folder.
+    /// The file's path in the manifests folder.
     pub file: String,
-    /// By the names of the masters that have the file.
+    /// Each master's copy of the file, by the master's name.
     pub sources: BTreeMap<String, Source>,
-    /// Of the manifest in effect. Both are empty when the last master was seen to delete the file.
+    /// The digest of the manifest in effect. Digest and manifest are both empty once the last master was seen to delete the file.
     pub digest: String,
     #[serde(skip)]
     pub manifest: Bytes,
-    /// The file has left the folder of the last master that had it, perhaps by accident. The stored copy is then kept, but not
-    /// applied. It stays in effect if that folder or that master is gone instead.
+    /// Whether the file has left the folder of the last master that had it, perhaps by accident. The stored copy is then kept, but not
+    /// applied. If that folder or that master is gone instead, the copy stays in effect.
     pub withdrawn: bool,
     /// Objects that may have been applied, and were not pruned since.
     pub inventory: BTreeSet<ObjectId>,
@@ -30,9 +30,9 @@ pub struct Addon {
     pub held: BTreeSet<(ObjectId, Reason)>,
     /// The objects that a master saw being removed from the file, until the leader has pruned them.
     pub removed: BTreeSet<ObjectId>,
-    /// The cluster id at that time. After a restore it differs, and `removed` does not count.
+    /// The cluster id at the time when `removed` was recorded. After a restore the id differs, and `removed` is ignored.
     pub removed_in: u64,
-    /// Of its Secret; empty before that exists.
+    /// The resourceVersion of the add-on's Secret, or empty if the Secret does not exist yet.
     #[serde(skip)]
     pub resource_version: String,
 }
@@ -41,11 +41,11 @@ pub struct Addon {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Source {
-    /// The id of its folder.
+    /// The id of the master's manifests folder.
     folder: String,
     /// The cluster id under which the master last had the file.
     cluster_id: u64,
-    /// When it could last be read.
+    /// The digest of the file when it could last be read.
     digest: String,
     error: Option<String>,
     skipped: bool,
@@ -59,7 +59,7 @@ pub struct Observer<'a> {
     pub masters: &'a Masters,
 }
 
-/// Whether this is the name of a flag's manifest.
+/// Returns whether `file` names a bundled manifest, which a flag enables.
 pub fn is_bundled(file: &str) -> bool {
     file.starts_with("--") && !file.contains('.')
 }
@@ -154,12 +154,12 @@ impl Addon {
         self.removed_in == cluster_id && self.removed.contains(id)
     }
 
-    /// The copy in effect was deleted, and another master has yet to store its own.
+    /// Returns whether the copy in effect was deleted, and another master has yet to store its own copy.
     pub fn awaits_another_copy(&self) -> bool {
         !self.sources.is_empty() && self.in_effect_on().is_none()
     }
 
-    /// A master whose copy is the one in effect.
+    /// Returns the name of a master whose copy of the file is the one in effect.
     fn in_effect_on(&self) -> Option<&str> {
         let found = self
             .sources
@@ -178,12 +178,12 @@ impl Addon {
         self.sources.values().any(|source| source.error.is_some())
     }
 
-    /// Nothing is left to remember.
+    /// Returns whether the record holds nothing that must be kept.
     pub fn is_gone(&self) -> bool {
         self.sources.is_empty() && self.inventory.is_empty() && self.held.is_empty()
     }
 
-    /// What is wrong with the masters' copies.
+    /// Returns a message for each problem with the masters' copies of the file.
     pub fn problems(&self) -> Vec<String> {
         let is_missing = self.sources.is_empty() && !self.digest.is_empty();
         if is_missing && !self.withdrawn {
@@ -219,7 +219,8 @@ mod tests {
     use super::*;
     use crate::manifest::Manifest;
 
-    /// A step is a master and its file: a digit for a version, `!` broken, `s` skipped, `-` none. A capital has a new folder.
+    /// Applies one test step, which is a master's letter followed by the state of its file: a digit for a version, `!` for broken, `s` for
+    /// skipped, or `-` for missing. A capital letter gives the master a new folder.
     fn observe(addon: &mut Addon, step: &str) {
         let (folder, file) = step.split_at(1);
         let file = match file {
@@ -270,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn masters_stop_writing_whatever_their_folders_hold(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
+        fn addon_record_converges_whatever_the_masters_folders_hold(steps in prop::collection::vec("[abc][123!s-]", 1..12)) {
             let mut addon = Addon::default();
             let last: BTreeMap<_, _> = steps.iter().map(|step| (&step[..1], step)).collect();
             steps.iter().chain(last.values().copied()).for_each(|step| observe(&mut addon, step));

@@ -1,4 +1,4 @@
-//! This master's folder of manifests. A file is read when it has stopped changing. All of this blocks.
+//! Scans this master's folder of manifests. A file is read once it has stopped changing. All functions here do blocking I/O.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,19 +13,19 @@ use file_util::text_file;
 use crate::manifest::{MAX_BYTES, Manifest, ManifestError};
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-/// Of subfolders; links may form a loop.
+/// The maximum depth of subfolders, since symbolic links may form a loop.
 const MAX_DEPTH: usize = 8;
 
-/// What a scan found under one name.
+/// The state in which a scan found one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum File {
     Read(Manifest),
     Broken(String),
-    /// As `Broken`, but the cause may go without a change to the file.
+    /// The file could not be read. Unlike with `Broken`, the cause may disappear without a change to the file.
     Unreadable(String),
-    /// `NAME.skip` exists, as in k3s.
+    /// The file is skipped because `NAME.skip` exists, as in k3s.
     Skipped,
-    /// It differs from the scan before.
+    /// The file has changed since the previous scan.
     Changing,
 }
 
@@ -41,30 +41,30 @@ impl From<Result<Manifest, ManifestError>> for File {
     }
 }
 
-/// Inode, size and change time; none for a dangling link.
+/// A file's inode, size and change time, or `None` for a dangling link.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
     pub file: File,
     pub stamp: Stamp,
-    /// Device, inode and birth time of the directory that it is in. They change when that is mounted over or replaced.
+    /// The device, inode and birth time of the file's directory. They change when the directory is mounted over or replaced.
     pub directory: Option<(u64, u64, Option<SystemTime>)>,
 }
 
-/// By their paths in the folder.
+/// The files that a scan found, by their paths in the folder.
 pub type Entries = BTreeMap<String, Entry>;
 
 #[derive(Clone)]
 pub struct Folder {
     path: PathBuf,
-    /// Tells an edited file from the copy on a new machine that replaces a lost master.
+    /// The folder's id. It distinguishes an edited file from the copy on a new machine that replaces a lost master.
     pub id: String,
     pub files: Entries,
 }
 
 impl Folder {
-    /// Creates it if it is missing.
+    /// Opens the manifests folder, and creates it if it is missing.
     pub fn open(path: &Path) -> io::Result<Self> {
         let id_file = path.with_extension("id");
         if !path.try_exists()? || !id_file.try_exists()? {
@@ -78,7 +78,7 @@ impl Folder {
         })
     }
 
-    /// The folder as it is now.
+    /// Scans the folder again, and returns its current state.
     pub fn scan(mut self) -> io::Result<Self> {
         let mut before = std::mem::take(&mut self.files);
         for path in list(&self.path, MAX_DEPTH)? {
@@ -118,7 +118,8 @@ impl Folder {
     }
 }
 
-/// Hidden entries are editors' lock files, `.git` and the like. `NAME.skip` is listed as `NAME`, whether that exists or not.
+/// Lists the folder's files, without hidden entries such as editors' lock files and `.git`. `NAME.skip` is listed as `NAME`, whether that
+/// exists or not.
 fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -173,7 +174,7 @@ fn read(path: &Path) -> Result<Manifest, ManifestError> {
     }
 }
 
-/// The first half of a download that has stalled is often valid YAML.
+/// Returns whether a process has the file open for writing. This matters because the first half of a stalled download is often valid YAML.
 fn has_writer(path: &Path) -> bool {
     let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten();
     let mut open = entries("/proc".into()).flat_map(|process| entries(process.path().join("fd")));

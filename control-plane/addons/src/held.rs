@@ -1,4 +1,4 @@
-//! Objects that have left their manifest and are not pruned, and what `xebec status` shows of them. Pure.
+//! Objects that were removed from their manifest but are not pruned, and how `xebec status` shows them. Pure.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub enum Reason {
     HoldsData,
     OwnsData,
     Finalizer,
-    /// Also stands for the reasons of later versions.
+    /// The object's file may be missing or incomplete by accident. Unknown reasons from later versions are also read as this variant.
     #[serde(other)]
     Unconfirmed,
 }
@@ -36,11 +36,11 @@ pub struct HeldBack {
     pub file: String,
     pub object: String,
     pub reason: &'static str,
-    /// The shell command that deletes it.
+    /// The shell command that deletes the object.
     pub command: String,
 }
 
-/// What is held back of the add-on in this Secret, which is JSON.
+/// Returns the objects of an add-on that are held back from pruning. `secret` is the add-on's Secret as JSON.
 pub fn held_back(secret: &[u8]) -> Vec<HeldBack> {
     let addon = secrets::decode(secret).unwrap_or_default();
     let shown = addon.held.iter().map(|(id, reason)| HeldBack {

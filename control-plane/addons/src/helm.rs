@@ -26,17 +26,17 @@ use crate::Config;
 use chart::Charts;
 
 pub const GROUP: &str = "helm.cattle.io";
-/// Two, because the hook of one chart may wait for the pod network of another.
+/// The number of HelmCharts that are synced concurrently. It is two, because the hook of one chart may wait for the pod network of another.
 const WORKERS: usize = 2;
 /// How often each HelmChart is compared with its Secrets and its release.
 const RESYNC: Duration = Duration::from_secs(30);
 /// How often a master without the CRDs looks for Helm.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
-/// A HelmChartConfig is often applied just after its HelmChart.
+/// The delay before a changed object is synced, because a HelmChartConfig is often applied just after its HelmChart.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 const FIX: &str = "`kubectl describe helmcharts -A` shows each error";
 
-/// How a master runs Helm.
+/// The settings with which a master runs Helm.
 pub struct HelmConfig {
     pub find_program: fn(&str) -> Option<PathBuf>,
     /// `DATA_DIR/server`, as an absolute path.
@@ -50,7 +50,7 @@ pub struct HelmConfig {
 /// The namespace and the name of a HelmChart.
 type Key = (String, String);
 
-/// The end of a term of leadership kills the Helm processes of that term.
+/// Runs the HelmChart controller whenever this master leads. The end of a leadership term kills the Helm processes of that term.
 pub async fn run(config: &Config, client: &Client) {
     let Some(helm) = &config.helm else {
         return std::future::pending().await;
@@ -89,7 +89,8 @@ async fn work(queue: &WorkQueue<Key>, charts: &Charts<'_>) {
     }
 }
 
-/// Each new watch begins with all objects, which is the resync.
+/// Watches HelmCharts and HelmChartConfigs, and queues their keys. The watches restart periodically and begin with all objects, which
+/// serves as the resync.
 async fn feed(helm: &HelmConfig, client: &Client, queue: &WorkQueue<Key>, charts: &Charts<'_>) {
     loop {
         if (helm.find_program)(program::NAME).is_some() {

@@ -43,26 +43,26 @@ pub use traefik::{TRAEFIK, TRAEFIK_GATEWAY, TRAEFIK_WITH_GATEWAY};
 /// The names of the cluster's masters, also of those that are down.
 pub type Masters = BTreeSet<String>;
 
-/// What one master's add-ons need.
+/// The configuration of the add-on controller on one master.
 pub struct Config {
     pub folder: PathBuf,
-    /// Manifests that flags ask for, by the flag's name with its dashes. They count as files of the folder.
+    /// The manifests that flags enable, each with the flag's name including its dashes. They are treated as files of the folder.
     pub bundled: Vec<(&'static str, &'static str)>,
     /// This master's name.
     pub name: String,
     /// The id of the datastore, which changes with every restore.
     pub cluster_id: u64,
-    /// Gives none while the masters are not known.
+    /// A function that returns the names of the cluster's masters, or `None` while they are not known.
     pub masters: Box<dyn Fn() -> BoxFuture<'static, Option<Masters>> + Send + Sync>,
-    /// The fence of the term, while this master leads.
+    /// The fencing token of the current leadership term, or `None` while this master does not lead.
     pub leadership: watch::Receiver<Option<Bytes>>,
     pub backend: Arc<dyn Backend>,
     pub health: Health,
-    /// None turns the controller of HelmCharts off.
+    /// The settings for running Helm. `None` disables the HelmChart controller.
     pub helm: Option<HelmConfig>,
 }
 
-/// Runs until `stop`.
+/// Runs the add-on controller until `stop` is cancelled.
 pub fn run(config: Config, stop: CancellationToken) -> BoxFuture<'static, ()> {
     let check = config.health.check("addon-controller", TASK_FIX);
     let config = Arc::new(config);

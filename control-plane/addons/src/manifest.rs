@@ -1,4 +1,4 @@
-//! From the text of a file to its objects, and the compressed form in which they are stored. Pure.
+//! Parses the text of a manifest file into objects, and compresses them for storage. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,11 +14,11 @@ use sha2::{Digest, Sha256};
 
 use crate::objects::ObjectId;
 
-/// Of a file, and of its objects as JSON.
+/// The maximum size of a manifest file, and of its objects as JSON.
 pub const MAX_BYTES: u64 = 32 << 20;
-/// A Secret holds 1 MiB, and the list of objects needs some.
+/// The maximum size of a compressed manifest. A Secret holds 1 MiB, and the list of objects needs part of that.
 const MAX_COMPRESSED_BYTES: usize = 800 << 10;
-/// What `kubectl get -o yaml` writes, and an apply must not send.
+/// The server-set metadata fields that `kubectl get -o yaml` prints and that an apply must not send.
 const SERVER_METADATA: [&str; 6] = [
     "creationTimestamp",
     "generation",
@@ -49,13 +49,13 @@ pub enum ManifestError {
 /// The objects of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// The same however the file is formatted or encoded.
+    /// A digest of the objects, which does not depend on the file's formatting or encoding.
     pub digest: String,
-    /// A JSON array, in gzip.
+    /// The objects as a gzip-compressed JSON array.
     pub compressed: Bytes,
-    /// With their namespaces as written.
+    /// The ids of the objects, with their namespaces as written in the file.
     pub objects: Arc<BTreeSet<ObjectId>>,
-    /// A copy that was interrupted seldom does.
+    /// Whether the file ends with a newline, which a partly copied file seldom does.
     pub ends_with_newline: bool,
 }
 
@@ -130,7 +130,7 @@ fn documents(text: &str) -> Vec<(usize, &str)> {
     documents
 }
 
-/// One YAML value, or JSON values in a row.
+/// Parses a document as one YAML value, or as a sequence of JSON values.
 fn values(line: usize, document: &str) -> Result<Vec<Value>, ManifestError> {
     if let Ok(values) = serde_json::Deserializer::from_str(document)
         .into_iter()
@@ -155,7 +155,7 @@ fn yaml(document: &str) -> Result<Value, ManifestError> {
     }
 }
 
-/// The further lines of the parser's error quote the file, which may hold passwords.
+/// Returns only the first line of a parser error. The other lines quote the file, which may contain passwords.
 fn first_line(error: impl fmt::Display) -> String {
     let text = error.to_string();
     text.lines()
@@ -224,7 +224,7 @@ mod tests {
         r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "uid": "1"}}"#;
 
     #[test]
-    fn every_form_gives_the_same_objects() {
+    fn yaml_json_and_list_forms_parse_to_the_same_objects() {
         let plain = Manifest::parse(&format!("{YAML}---\n{YAML}")).unwrap();
         assert_eq!(decompress(&plain.compressed).unwrap().len(), 2);
         for text in [
@@ -266,7 +266,7 @@ mod tests {
 
     proptest! {
             #[test]
-            fn markers_inside_a_value_split_nothing(lines in prop::collection::vec("(---|\\.\\.\\.|#|%|ä){1,2}", 1..5)) {
+            fn document_markers_inside_a_yaml_value_do_not_split_the_document(lines in prop::collection::vec("(---|\\.\\.\\.|#|%|ä){1,2}", 1..5)) {
                 let text = format!("{YAML}text: |-\n  {}\n---\n{YAML}", lines.join("\n  "));
                 let objects = decompress(&Manifest::parse(&text).unwrap().compressed).unwrap();
                 prop_assert_eq!(objects.len(), 2);

@@ -21,9 +21,10 @@ use cluster::Cluster;
 const STEPS: usize = 40;
 const SETTLE: Duration = Duration::from_secs(45);
 const FILES: [&str; 4] = ["a.yaml", "b.yml", "c.yaml", "d.json"];
-/// All objects are ConfigMaps. These may be pruned.
+/// The names of the test's ConfigMaps that may be pruned.
 const PLAIN: [&str; 6] = ["p1", "p2", "p3", "p4", "p5", "p6"];
-/// These may not: a user created the first, version 0.3 marked the second, and the others get a claim as a dependent.
+/// The names of the test's ConfigMaps that must not be pruned: a user created the first, version 0.3 marked the second, and the others get
+/// a claim as a dependent.
 const PROTECTED: [&str; 4] = ["adopted", "marked", "owner", "indirect-owner"];
 const MAPS: &str = "default/configmaps";
 
@@ -160,7 +161,7 @@ impl World {
         files
     }
 
-    /// As a mount or an unmount does.
+    /// Replaces the manifests folder with an empty one, as a mount or an unmount does.
     fn replace_folder(&mut self) {
         let _ = fs::rename(
             self.path(""),
@@ -181,7 +182,7 @@ impl World {
         self.restart();
     }
 
-    /// Returns whether the step is one by which an administrator removes objects on purpose.
+    /// Performs a step on `file`, and returns whether it is a step by which an administrator removes objects on purpose.
     async fn take(&mut self, step: Step, file: &'static str) -> bool {
         match step {
             Step::Write => self.write_any(file, "\n"),
@@ -283,7 +284,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_deliberate_removals_prune_and_only_what_is_safe() {
+async fn only_deliberately_removed_objects_that_are_safe_to_delete_are_pruned() {
     use Step::*;
     #[rustfmt::skip]
     let steps = [

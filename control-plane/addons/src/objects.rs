@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use crate::addon::is_bundled;
 use crate::rejection;
 
-/// Names the file of an object. One without it is never pruned.
+/// The annotation that names an object's manifest file. An object without it is never pruned.
 const ANNOTATION: &str = "xebec.io/addon";
-/// `true` on an object that an add-on created. One that it adopted, or that version 0.3 applied, lacks it.
+/// The annotation that is `true` on an object that an add-on created. Objects that were adopted, or that version 0.3 applied, lack it.
 const CREATED: &str = "xebec.io/addon-created";
 const FIELD_MANAGER: &str = "xebec-addons";
 /// The number of objects in one response of a list.
@@ -37,7 +37,7 @@ pub enum ObjectError {
         crate::traefik::GATEWAY_API_VERSION
     )]
     GatewayApi,
-    /// The API's message may quote a value.
+    /// The API rejected a Secret as invalid. Its message is left out, because it may quote a value.
     #[error("it is invalid; `kubectl apply --server-side --dry-run=server` says why")]
     InvalidSecret,
     #[error("{0}")]
@@ -54,18 +54,18 @@ impl From<Status> for ObjectError {
     }
 }
 
-/// The same in every version of its API.
+/// Identifies an object by group, kind, namespace and name, regardless of its API version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ObjectId {
     pub group: String,
     pub kind: String,
-    /// Empty if the kind has none.
+    /// The object's namespace, or empty for a cluster-scoped kind.
     pub namespace: String,
     pub name: String,
 }
 
 impl ObjectId {
-    /// With the namespace as written.
+    /// Returns the id of an object, with its namespace as written.
     pub fn of(object: &Value) -> Self {
         let (group, _) = object.api_version().rsplit_once('/').unwrap_or_default();
         Self {
@@ -76,7 +76,8 @@ impl ObjectId {
         }
     }
 
-    /// Whether a manifest has this object. It may leave out `default`, and name a namespace for a kind that has none.
+    /// Returns whether a manifest's ids include this object. A manifest may omit the namespace `default`, or name a namespace for a
+    /// cluster-scoped kind.
     pub fn is_in(&self, written: &BTreeSet<Self>) -> bool {
         written.iter().any(|other| {
             (&self.name, &self.kind, &self.group) == (&other.name, &other.kind, &other.group)
@@ -88,7 +89,7 @@ impl ObjectId {
         })
     }
 
-    /// Objects are applied in this order, and pruned in the reverse.
+    /// Returns the object's rank. Objects are applied in order of rank, and pruned in reverse order.
     pub fn rank(&self) -> u8 {
         match self.kind.as_str() {
             CRD | "Namespace" => 0,
@@ -111,7 +112,7 @@ impl fmt::Display for ObjectId {
 
 /// An object of a manifest.
 pub struct Object {
-    /// With the namespace as written, until [`Api::locate`] has seen its kind.
+    /// The object's id. It has the namespace as written until [`Api::locate`] has resolved the kind.
     pub id: ObjectId,
     api_version: String,
     body: Bytes,
@@ -139,18 +140,19 @@ impl Object {
         }
     }
 
-    /// Whether two files say the same about it.
+    /// Returns whether two definitions of an object have the same content.
     pub fn equals(&self, other: &Self) -> bool {
         self.body == other.body
     }
 
-    /// For an object whose kind is not served: its group may be misspelled, and its namespace is not known.
+    /// Returns whether this object, whose kind is not served, could be `id`. Only kind and name are compared, because its group may be
+    /// misspelled and its namespace is not known.
     pub fn may_be(&self, id: &ObjectId) -> bool {
         (&self.id.kind, &self.id.name) == (&id.kind, &id.name)
     }
 }
 
-/// Whether a stored object belongs to an add-on, and is there to stay.
+/// Returns whether a stored object belongs to an add-on and is not being deleted.
 pub fn is_managed(live: &Value) -> bool {
     live.annotation(ANNOTATION).is_some() && !live.is_being_deleted()
 }
@@ -171,7 +173,7 @@ fn prefix(api_version: &str) -> String {
     }
 }
 
-/// Where the objects of one kind are served.
+/// The API location at which the objects of one kind are served.
 struct Resource {
     prefix: String,
     plural: String,
@@ -179,7 +181,7 @@ struct Resource {
 }
 
 impl Resource {
-    /// Corrects the namespace as kubectl does.
+    /// Returns the object's API path, and defaults or clears the namespace in `id` as kubectl does.
     fn path(&self, id: &mut ObjectId) -> String {
         let (prefix, plural, name) = (&self.prefix, &self.plural, escape(&id.name));
         if !self.is_namespaced {
@@ -196,7 +198,7 @@ impl Resource {
     }
 }
 
-/// The API with its discovery, which is read once.
+/// An API client with its discovery data, which is read only once.
 pub struct Api {
     client: Client,
     discovery: HashMap<String, Result<Value, Status>>,
@@ -216,7 +218,7 @@ impl Api {
             .await
     }
 
-    /// Null if there is nothing.
+    /// Reads the JSON at `path`, and returns null if it is not found.
     pub async fn get_json(&self, path: &str) -> Result<Value, Status> {
         match self.get(path).await {
             Err(status) if status.code == 404 => Ok(Value::Null),
@@ -232,7 +234,7 @@ impl Api {
         self.discovery[path].as_ref().map_err(Status::clone)
     }
 
-    /// None if the kind is not served.
+    /// Looks up the resource of a kind in discovery. Returns `None` if the kind is not served.
     async fn resource(
         &mut self,
         api_version: &str,
@@ -284,7 +286,7 @@ impl Api {
         Ok(resource.path(&mut object.id))
     }
 
-    /// Applies it unless it is as the last apply left it. Returns whether that changed it.
+    /// Applies the object, unless it is unchanged since the last apply. Returns whether the apply changed it.
     pub async fn apply(
         &self,
         file: &str,

@@ -1,4 +1,4 @@
-//! Reports the problems of add-ons that last, as Events and in a health check.
+//! Reports persistent problems of add-ons, as Events and in a health check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -10,17 +10,17 @@ use tokio::time::Instant;
 
 use crate::secrets;
 
-/// A problem is retried and reported after this: a new CRD takes a moment to be served.
+/// The delay after which a problem is retried and reported, because a new CRD takes a moment to be served.
 pub const RETRY: Duration = Duration::from_secs(2);
-/// Problems in the health check; all are Events.
+/// The maximum number of problems that the health check shows. Every problem is also reported as an Event.
 const MAX_SHOWN: usize = 5;
 
-/// Each is a file and a message.
+/// Tracks the add-ons' problems, each of which is a file name and a message.
 #[derive(Default)]
 pub struct Problems {
-    /// Of this round.
+    /// The problems that were found in the current round.
     found: BTreeSet<(String, String)>,
-    /// Since when each file has had some.
+    /// For each file with problems, the time since which it has had them.
     since: BTreeMap<String, Instant>,
     reported: BTreeSet<(String, String)>,
 }
@@ -35,7 +35,7 @@ impl Problems {
         self.found.iter().any(|(found, _)| found == file)
     }
 
-    /// Ends a round. Returns whether some are too new to be reported.
+    /// Ends a round and reports the problems that persist. Returns whether some problems are still too recent to report.
     pub fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
         let found = std::mem::take(&mut self.found);
         let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);

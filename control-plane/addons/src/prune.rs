@@ -20,14 +20,14 @@ const DATA: [(&str, &str); 5] = [
 pub enum Pruned {
     Deleted,
     Held(Reason),
-    /// It is gone, or belongs to no add-on.
+    /// There is nothing to prune: the object is gone, or belongs to no add-on.
     Nothing,
 }
 
 /// Prunes the objects of one round.
 pub struct Pruner<'a> {
     pub api: &'a mut Api,
-    /// The uids of all direct and indirect owners of data, once an object has needed them.
+    /// The uids of all direct and indirect owners of objects that hold data. They are computed on first use.
     owners: Option<BTreeSet<String>>,
 }
 
@@ -36,7 +36,7 @@ impl<'a> Pruner<'a> {
         Self { api, owners: None }
     }
 
-    /// `is_confirmed` says that a master saw the object being removed from its file.
+    /// Deletes the object if that is safe. `is_confirmed` says whether a master saw the object being removed from its file.
     pub async fn prune(&mut self, id: &ObjectId, is_confirmed: bool) -> Result<Pruned, Status> {
         let Some((path, live)) = self
             .api
@@ -85,7 +85,8 @@ impl<'a> Pruner<'a> {
         Ok(self.owners.insert(owners).contains(object.uid()))
     }
 
-    /// Follows ownerReferences upwards; the garbage collector follows them downwards.
+    /// Returns the uids of all direct and indirect owners of objects that hold data. It follows ownerReferences upwards, where the garbage
+    /// collector follows them downwards.
     async fn owners_of_data(&mut self) -> Result<BTreeSet<String>, Status> {
         let (mut open, mut found) = (Vec::new(), BTreeSet::new());
         for (group, kind) in DATA.into_iter().chain([("apiextensions.k8s.io", CRD)]) {
@@ -106,7 +107,7 @@ impl<'a> Pruner<'a> {
         Ok(found)
     }
 
-    /// True unless an empty list was seen.
+    /// Returns whether the CRD may have custom resources. The result is false only if an empty list was seen.
     async fn has_objects(&self, crd: &Value) -> Result<bool, Status> {
         let mut versions = crd.list(&["spec", "versions"]).iter();
         let Some(version) = versions.find(|version| version.flag(&["served"])) else {
@@ -122,7 +123,8 @@ impl<'a> Pruner<'a> {
     }
 }
 
-/// The controller of such a StatefulSet may add the ownerReferences at any moment.
+/// Returns whether the object is a StatefulSet whose claims are deleted with it. Its controller may add the claims' ownerReferences at any
+/// moment.
 fn deletes_its_claims(object: &Value) -> bool {
     object.text(&[
         "spec",

@@ -16,7 +16,7 @@ use crate::{Config, manifest};
 
 /// How often objects are compared with what was applied.
 const HEAL_INTERVAL: Duration = Duration::from_secs(10);
-/// No manifest has changed for this long before anything is pruned: an object may be on its way to another file.
+/// How long all manifests must be unchanged before anything is pruned, because an object may be moving to another file.
 const PRUNE_DELAY: Duration = Duration::from_secs(10);
 const FIX: &str = "correct the files in DATA_DIR/server/manifests; `kubectl events -n kube-system` has all errors";
 
@@ -73,7 +73,7 @@ struct Reconciler {
     problems: Problems,
 }
 
-/// The digest and the objects of each.
+/// The digest and the objects of each add-on, by file name.
 type Files = BTreeMap<String, (String, Vec<Object>)>;
 /// An object with its file and its path in the API.
 type Located<'a> = (&'a str, String, &'a mut Object);
@@ -133,7 +133,7 @@ impl Reconciler {
         self.files = files;
     }
 
-    /// An entry for each add-on; only those that changed are decompressed.
+    /// Returns the digest and objects of each add-on. Only manifests that have changed are decompressed.
     fn load(&mut self, addons: &[Addon]) -> Files {
         let mut files = BTreeMap::new();
         for Addon {
@@ -201,7 +201,7 @@ impl Reconciler {
         }
     }
 
-    /// Leaves out files that were not applied whole: they may have been cut short.
+    /// Prunes the objects that are no longer wanted. It skips files that were not applied completely, because they may be truncated.
     async fn prune(
         &mut self,
         api: &mut Api,
@@ -260,7 +260,7 @@ impl Reconciler {
         }
     }
 
-    /// An object is no longer held back once it is deleted, has lost its annotation, or is in a file again.
+    /// Stops holding back each object that was deleted, has lost its annotation, or is in a file again.
     async fn forget_released(
         &mut self,
         api: &mut Api,
@@ -281,7 +281,7 @@ impl Reconciler {
         }
     }
 
-    /// An object that has moved to another file is that file's to prune.
+    /// Forgets the objects that have moved to another file, whose add-on is then responsible for pruning them.
     async fn forget_moved(&mut self, addons: &mut [Addon], files: &Files) {
         for at in 0..addons.len() {
             let own: BTreeSet<_> = files[&addons[at].file]
@@ -302,7 +302,7 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether the change is stored.
+    /// Applies `change` to the add-on's record, and returns whether the change was stored.
     async fn update(&mut self, addon: &mut Addon, change: impl FnOnce(&mut Addon)) -> bool {
         let before = addon.clone();
         change(addon);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use api_machinery::{ObjectExt, Status};
 use serde_json::Value;
 
-/// The fields below which an object of a built-in kind may have a secret. In a custom resource, that is all of `spec`.
+/// The fields below which an object of a built-in kind may contain a secret. In a custom resource, all of `spec` is treated that way.
 const CONFIDENTIAL: [&str; 8] = [
     "annotations",
     "args",
@@ -17,7 +17,7 @@ const CONFIDENTIAL: [&str; 8] = [
     "stringData",
     "value",
 ];
-/// A shorter value would match parts of ordinary words.
+/// The minimum length of a value that is redacted. A shorter value would match parts of ordinary words.
 const MIN_LENGTH: usize = 4;
 
 pub fn describe(status: &Status, object: &Value) -> String {
@@ -47,7 +47,8 @@ pub fn describe(status: &Status, object: &Value) -> String {
         .fold(text, |text, value| text.replace(value, "[redacted]"))
 }
 
-/// A cause reads `Invalid value: VALUE: detail`. Further lines are a diff with the stored object.
+/// Removes the value from a cause of the form `Invalid value: VALUE: detail`. It also drops any further lines, which are a diff with the
+/// stored object.
 fn without_value(message: &str) -> String {
     let message = message.lines().next().unwrap_or_default();
     let Some((kind @ ("Invalid value" | "Duplicate value" | "Unsupported value"), rest)) =

@@ -8,15 +8,15 @@ use std::path::Path;
 use crate::folder::{Entries, File};
 use crate::objects::ObjectId;
 
-/// A folder has settled when so many scans in a row have found no change.
+/// The number of consecutive scans without a change after which a folder counts as settled.
 const QUIET_SCANS: usize = 3;
 
 /// Compares each settled state of a folder with the one before.
 #[derive(Default)]
 pub struct Removals {
-    /// The last settled state. A file that is broken has its last good version here.
+    /// The folder's last settled state. A broken file is represented by its last valid version.
     settled: Entries,
-    /// The files of that state that a scan has missed since.
+    /// The files of the last settled state that were missing from any scan since then.
     missed: BTreeSet<String>,
     latest: Entries,
     quiet_scans: usize,
@@ -29,7 +29,7 @@ impl Removals {
         self.quiet_scans >= QUIET_SCANS
     }
 
-    /// Takes the result of every scan.
+    /// Processes the result of a scan. It must be called for every scan.
     pub fn observe(&mut self, now: &Entries) {
         let missing = self.settled.keys().filter(|name| !now.contains_key(*name));
         self.missed.extend(missing.cloned());
@@ -86,7 +86,7 @@ impl Removals {
         }
     }
 
-    /// Whether the directory of a missed file has at least as many untouched files as missed ones.
+    /// Returns whether the directory of a missing file has at least as many untouched files as missing ones.
     fn most_files_stayed(&self, file: &str, before: &Entries, missed: &BTreeSet<String>) -> bool {
         let directory = Path::new(file).parent().unwrap_or(Path::new(""));
         let is_there = |name: &str| Path::new(name).starts_with(directory);

@@ -17,12 +17,12 @@ const NAMESPACE: &str = "kube-system";
 /// The type of the Secrets that store add-ons.
 pub const TYPE: &str = "xebec.io/addon";
 const PREFIX: &str = "addon-";
-/// Characters of a file's name in that of its Secret.
+/// The maximum number of characters of a file's name that appear in the name of its Secret.
 const MAX_NAME: usize = 40;
 
-/// By the names of their Secrets.
+/// All add-ons, by the names of their Secrets.
 pub type Addons = BTreeMap<String, Addon>;
-/// None until all are known.
+/// A receiver of the stored add-ons. Its value is `None` until all of them are loaded.
 pub type Stored = watch::Receiver<Option<Addons>>;
 
 pub fn name(file: &str) -> String {
@@ -36,7 +36,7 @@ pub fn name(file: &str) -> String {
     )
 }
 
-/// What Events about a file refer to.
+/// Returns a reference to the file's Secret, for Events about the file.
 pub fn reference(file: &str) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".into()),
@@ -47,7 +47,7 @@ pub fn reference(file: &str) -> ObjectReference {
     }
 }
 
-/// Returns only if Secrets cannot be watched.
+/// Watches the add-ons' Secrets and publishes them to `stored`. Returns only if Secrets cannot be watched.
 pub async fn watch(client: &Client, stored: watch::Sender<Option<Addons>>) {
     let Ok(mut events) = client.backend().watch("", "secrets") else {
         return;
@@ -85,7 +85,7 @@ pub fn decode(secret: &[u8]) -> Option<Addon> {
     (secret["type"] == TYPE && secret.name() == name(&addon.file)).then_some(addon)
 }
 
-/// Fails with 409 if another master has written it since it was read.
+/// Saves the add-on to its Secret. Fails with 409 if another master has written the Secret since it was read.
 pub async fn save(client: &Client, addon: &mut Addon) -> Result<(), Status> {
     let name = name(&addon.file);
     if addon.is_gone() {

@@ -1,7 +1,7 @@
-//! What an admission plugin is: one stage of every write, between decoding and storing.
+//! The interface of an admission plugin, which is one stage of every write, between decoding and storing.
 //!
-//! Plugins are rows of one ordered table that the pipeline walks twice: `admit` may change the object, `validate` may
-//! only refuse it. This file knows no plugin.
+//! The pipeline walks one ordered table of plugins twice: `admit` may change the object, and `validate` may only reject it. This file knows
+//! no plugin.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/interfaces.go`.
 
@@ -17,64 +17,65 @@ use tokio::sync::OwnedMutexGuard;
 pub use attributes::{Attributes, GroupVersionKind, Operation};
 pub use options::{DeleteOptions, OperationOptions};
 
-/// Another object that changes with the request's own, in one transaction: both or neither.
+/// A write of another object that is committed atomically with the request's own object.
 #[derive(Debug)]
 pub struct CompanionWrite {
     pub group: &'static str,
-    /// Plural.
+    /// The plural resource name of the other object.
     pub resource: &'static str,
-    /// As it shall be, at the resourceVersion that it was read at: if it has another by then, nothing is written and the
-    /// plugin is asked again.
+    /// The desired object, with the resourceVersion at which it was read. If the stored object has changed by then, nothing is written and
+    /// the plugin is called again.
     pub object: Value,
 }
 
-/// What a plugin wants of the write itself.
+/// A plugin's requirements for the transaction that stores a write.
 #[derive(Debug, Default)]
 pub struct CommitPlan {
     pub companions: Vec<CompanionWrite>,
-    /// Others who would change the same wait until the write is done.
+    /// A lock that is held until the write is done, so that other writes to the same objects wait.
     pub lock: Option<OwnedMutexGuard<()>>,
 }
 
 /// One admission plugin.
 #[async_trait]
 pub trait Admission: Send + Sync + 'static {
-    /// Upstream's name of it, as in `--enable-admission-plugins`.
+    /// Returns the plugin's upstream name, as in `--enable-admission-plugins`.
     fn name(&self) -> &'static str;
 
-    /// Whether it has anything to say about such a write; asked before the other two.
+    /// Returns whether the plugin applies to this write. It is called before `admit` and `validate`.
     fn handles(&self, attributes: &Attributes) -> bool;
 
-    /// Whether it may read any field of such a write; asked before the objects are there. Unless some plugin does,
-    /// `metadata.managedFields` are null, and so are parts of `spec` in deletions and changes of status (ADR 0090).
+    /// Returns whether the plugin may read any field of this write's objects. It is called before the objects are available. Unless some
+    /// plugin returns true, `metadata.managedFields` is null, and so are parts of `spec` in deletions and status updates (ADR 0090).
     fn reads_whole_object(&self, _attributes: &Attributes) -> bool {
         false
     }
 
-    /// May change `attributes.object`.
+    /// Runs the plugin's mutating phase, which may change `attributes.object`.
     async fn admit(&self, _attributes: &mut Attributes) -> Result<(), Status> {
         Ok(())
     }
 
-    /// May only refuse.
+    /// Runs the plugin's validating phase, which may reject the write but not change it.
     async fn validate(&self, _attributes: &Attributes) -> Result<(), Status> {
         Ok(())
     }
 
-    /// May refuse, or say what must change along with the object. Asked last, before each attempt to write it.
+    /// Rejects the write, or returns the changes that must be committed with the object. It is called last, before each attempt to store
+    /// the object.
     async fn plan_commit(&self, _attributes: &Attributes) -> Result<CommitPlan, Status> {
         Ok(CommitPlan::default())
     }
 }
 
-/// A resource under one of the names and versions that it is served by, and what the body of a request is there.
+/// A resource under one of the groups and versions in which it is served, with the kind of its request bodies there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceMapping {
     pub group: Text,
     pub version: Text,
-    /// Plural.
+    /// The plural resource name.
     pub resource: Text,
-    /// Empty for the resource itself.
+    /// The subresource, or empty for the resource itself.
     pub subresource: Text,
     pub kind: GroupVersionKind,
 }
@@ -82,8 +83,8 @@ pub struct ResourceMapping {
 /// Equivalent resources, conversion and defaulting, for plugins that pass objects to webhooks and policies in another version.
 #[async_trait]
 pub trait ObjectInterfaces: Send + Sync + 'static {
-    /// Every mapping of the same objects (all versions of a resource, and another group's resource over the same storage), in
-    /// upstream's order. The one that is asked about is among them.
+    /// Returns every mapping that serves the same objects, in upstream's order: all versions of the resource, and another group's resource
+    /// over the same storage. The given resource is included.
     fn equivalents(&self, group: &str, resource: &str, subresource: &str) -> Vec<ResourceMapping>;
 
     /// Converts an object between two equivalent resources.
@@ -94,22 +95,24 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
         to: &ResourceMapping,
     ) -> Result<Value, Status>;
 
-    /// Makes of what others sent an object as it is decoded from a client: checked against its type, without fields that the
-    /// type does not have, with all defaults. Returns the dropped fields.
+    /// Normalizes an object that a webhook or policy returned as if it were decoded from a client: it checks the object against its type,
+    /// drops unknown fields and sets all defaults. Returns the dropped fields.
     ///
     /// # Errors
-    /// 500 for what does not fit the type: no client is to blame.
+    ///
+    /// Returns 500 if the object does not fit its type, because that is not the client's fault.
     fn complete(
         &self,
         mapping: &ResourceMapping,
         object: &mut Value,
     ) -> Result<Vec<StrictError>, Status>;
 
-    /// An object with everything that a configuration states, as server-side apply merges it. `apiVersion` and `kind` are the
-    /// object's in any case.
+    /// Merges an apply configuration into the object, as server-side apply does. The result always has the object's `apiVersion` and
+    /// `kind`.
     ///
     /// # Errors
-    /// For a configuration that does not fit the type.
+    ///
+    /// Fails if the configuration does not fit the type.
     fn merge(
         &self,
         mapping: &ResourceMapping,

@@ -1,4 +1,4 @@
-//! What admission costs and does, under upstream's names (`apiserver_admission_…`).
+//! The metrics of admission, under upstream's names (`apiserver_admission_…`).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/metrics`.
 
@@ -7,9 +7,9 @@ use std::time::Duration;
 use component_metrics::Component::ApiServer;
 use component_metrics::{CounterVec, HistogramVec};
 
-/// Upper bounds of a call's time, in seconds: webhooks have up to thirty.
+/// The histogram buckets for a call's duration, in seconds. A webhook's timeout is at most 30 s.
 const BUCKETS: [f64; 8] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 10.0, 25.0];
-/// Codes above are counted as this one: servers may make them up.
+/// The highest status code in metrics. Higher codes are counted as this one, because webhooks may return arbitrary codes.
 const CODE_LIMIT: u16 = 600;
 
 static DURATIONS: HistogramVec<4> = ApiServer.histogram(
@@ -48,7 +48,7 @@ static CHECKS: CounterVec<4> = ApiServer.counter(
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WebhookCall<'a> {
     pub name: &'a str,
-    /// `admit` or `validating`.
+    /// The metric label for the admission phase: `admit` or `validating`.
     pub step: &'static str,
     pub operation: &'static str,
 }
@@ -74,7 +74,7 @@ pub(crate) fn failed_open(call: WebhookCall<'_>) {
     FAILED_OPEN.with([call.name, call.step]).inc();
 }
 
-/// A binding did something (`deny`, `audit`, `warn`) about a validation that failed, or that could not be evaluated.
+/// Counts a binding's enforcement action (`deny`, `audit` or `warn`) for a validation that failed or could not be evaluated.
 pub(crate) fn enforced(policy: &str, binding: &str, error_type: &str, action: &str) {
     CHECKS.with([policy, binding, error_type, action]).inc();
 }

@@ -1,7 +1,7 @@
-//! The admission plugins, in upstream's order: one file and one row each.
+//! The admission plugins in upstream's order, each with one file and one row in the table.
 //!
-//! They read the watch caches and decide. ResourceQuota has what it counts written along with the object.
-//! They know neither HTTP nor the store. Kinds that are not theirs pass them untouched.
+//! Plugins decide from the watch caches. ResourceQuota has its usage written along with the object. Plugins know neither HTTP nor the
+//! store, and pass the kinds that they do not handle unchanged.
 //!
 //! Upstream: `pkg/kubeapiserver/options/plugins.go`.
 
@@ -59,7 +59,7 @@ pub use node_restriction::mirror_pod::api_reference as pod_api_reference;
 pub use options::AdmissionOptions;
 pub use resource_quota::run_quota_controller;
 
-/// What plugins are made from.
+/// The dependencies from which the admission plugins are constructed.
 #[derive(Clone)]
 pub struct AdmissionContext {
     pub reader: Arc<dyn ObjectReader>,
@@ -72,7 +72,7 @@ pub struct AdmissionContext {
 
 type Row = fn(&AdmissionContext) -> Arc<dyn Admission>;
 
-/// In the order in which they run.
+/// All admission plugins, in the order in which they run.
 const PLUGINS: [Row; 37] = [
     |c| {
         Arc::new(namespace_lifecycle::NamespaceLifecycle::new(
@@ -219,7 +219,7 @@ const PLUGINS: [Row; 37] = [
     |c| resource_quota(c.reader.clone()),
 ];
 
-/// ResourceQuota alone, over whatever is to be counted.
+/// Creates only the ResourceQuota plugin, which counts the objects of `reader`.
 pub fn resource_quota(reader: Arc<dyn ObjectReader>) -> Arc<dyn Admission> {
     Arc::new(resource_quota::ResourceQuota::new(reader))
 }
@@ -245,7 +245,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|list| pod.list(&["spec", list]))
 }
 
-/// The namespace of a request, also if it was created just now.
+/// Returns the request's Namespace object. On a cache miss it reads the latest state, in case the namespace was just created.
 async fn namespace_of(
     reader: &dyn ObjectReader,
     attributes: &Attributes,
@@ -258,7 +258,7 @@ async fn namespace_of(
     found.ok_or_else(|| Status::not_found("", "namespaces", name))
 }
 
-/// The 403 of a plugin, about the object that the request is about.
+/// Builds a plugin's 403 Forbidden status for the request's object.
 fn forbid(attributes: &Attributes, reason: impl std::fmt::Display) -> Status {
     let object = attributes.object.as_ref();
     let text = |path: &[&str]| {
@@ -274,7 +274,7 @@ fn forbid(attributes: &Attributes, reason: impl std::fmt::Display) -> Status {
     Status::forbidden(&attributes.group, &attributes.resource, &name, reason)
 }
 
-/// Appends to a list that may not be there yet.
+/// Appends an item to a JSON list, and creates the list if it is missing.
 fn push(list: &mut Value, item: Value) {
     match list.as_array_mut() {
         Some(items) => items.push(item),
@@ -282,7 +282,7 @@ fn push(list: &mut Value, item: Value) {
     }
 }
 
-/// Several errors as one, as upstream joins them.
+/// Joins several error messages into one, as upstream does.
 fn aggregate(mut errors: Vec<String>) -> Option<String> {
     let mut seen = std::collections::HashSet::new();
     errors.retain(|e| seen.insert(e.clone()));

@@ -1,6 +1,6 @@
-//! What a request collects beside its response: warnings and audit annotations.
+//! Collects a request's warnings and audit annotations.
 //!
-//! It outlives the request's verb: a rejection carries the warnings too, and a request that is cut off is recorded with what
+//! The recorder outlives the request's handler, so that a rejection carries the warnings too, and an aborted request is logged with what
 //! was known by then.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/warning`, `staging/src/k8s.io/apiserver/pkg/audit/context.go`.
@@ -12,23 +12,23 @@ use api_machinery::{EmptyField, ObjectExt};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// Warnings that one request collects; fewer are shown.
+/// The maximum number of warnings that one request collects. The client is shown fewer.
 const WARNINGS_LIMIT: usize = 1000;
-/// Annotations that one request collects.
+/// The maximum number of audit annotations that one request collects.
 const ANNOTATIONS_LIMIT: usize = 1000;
 
-/// How much of a request the audit log wants.
+/// The level of detail at which the audit log records a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditLevel {
     #[default]
     Nothing,
-    /// Who did what.
+    /// The audit log records the request's metadata: who did what.
     Metadata,
-    /// Also what was sent.
+    /// The audit log also records the request body.
     Request,
 }
 
-/// Shared by all who work on one request.
+/// Collects the warnings and audit annotations of one request. All code that handles the request shares it.
 #[derive(Debug, Default)]
 pub struct RequestRecorder(Mutex<Recorded>);
 
@@ -47,7 +47,7 @@ impl RequestRecorder {
     /// The fields of metadata by which the audit log refers to an object.
     pub const IDENTITY: [&str; 3] = ["name", "uid", "resourceVersion"];
 
-    /// Remembers the empty lists and maps of the body, which its object is without.
+    /// Records the empty lists and maps that the request body had and that decoding has dropped from the object.
     pub fn stated_empty(&self, fields: Vec<EmptyField>) {
         self.0.lock().empty = fields;
     }
@@ -79,7 +79,7 @@ impl RequestRecorder {
         self.0.lock().has_written
     }
 
-    /// Adds time that does not count against the server's latency objectives: that of webhooks, and the wait for a seat.
+    /// Adds time that does not count against the server's latency objectives: time spent in webhooks, or waiting for a flow control seat.
     pub fn add_wait(&self, time: Duration) {
         self.0.lock().waited += time;
     }
@@ -88,7 +88,7 @@ impl RequestRecorder {
         self.0.lock().waited
     }
 
-    /// For a request that starts again.
+    /// Clears the warnings, for a request that is retried from the start.
     pub fn forget_warnings(&self) {
         self.0.lock().warnings.clear();
     }
@@ -107,7 +107,7 @@ impl RequestRecorder {
         self.0.lock().warnings.clone()
     }
 
-    /// Adds an annotation, if the audit log wants `level` of this request. What is there already stays.
+    /// Adds an audit annotation if the request is audited at `level` or above. An existing annotation with this key is kept.
     pub fn annotate(&self, level: AuditLevel, key: &str, value: impl FnOnce() -> String) {
         let recorded = &mut *self.0.lock();
         let wanted = recorded.audited >= level && recorded.annotations.len() < ANNOTATIONS_LIMIT;
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_audit_log_gets_what_it_wants() {
+    fn annotations_are_kept_only_at_the_audited_level_and_never_overwritten() {
         let recorder = RequestRecorder::default();
         recorder.annotate(AuditLevel::Metadata, "early", || "x".into());
         recorder.audit(AuditLevel::Metadata);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_are_said_once() {
+    fn duplicate_warnings_are_reported_once() {
         let recorder = RequestRecorder::default();
         for sentence in ["a", "b", "a"] {
             recorder.warn(sentence);

@@ -13,7 +13,7 @@ use crate::{
     AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMapping, WebhookServers,
 };
 
-/// What admission plugins are made from, over a map of objects.
+/// Builds the context for admission plugins in tests, backed by an in-memory map of objects.
 pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
     AdmissionContext {
         reader: objects.clone(),

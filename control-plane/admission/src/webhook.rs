@@ -1,9 +1,8 @@
-//! Calls to webhooks: a JSON document goes by HTTPS to a URL or to a Service, and one comes back.
+//! The webhook client: it posts a JSON document over HTTPS to a URL or a Service, and reads a JSON response.
 //!
-//! Connections are kept and shared by all webhooks with the same `clientConfig`. It knows no kind of webhook: who calls says what
-//! is sent, and what a failure means. As in Kubernetes redirects are followed, URLs are reached through `HTTPS_PROXY`, and the
-//! server must present a certificate that is signed by the configuration's `caBundle`, or by the system's CAs where there is
-//! none.
+//! Connections are kept and shared by all webhooks with the same `clientConfig`. The module knows no kind of webhook: the caller decides
+//! what is sent and what a failure means. As in Kubernetes, redirects are followed, URLs are reached through `HTTPS_PROXY`, and the
+//! server's certificate must be signed by the configuration's `caBundle`, or by the system's CAs if there is none.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook`.
 
@@ -54,7 +53,7 @@ pub struct WebhookServers {
 pub struct WebhookServer {
     config: ClientConfig,
     clients: ClientFactory,
-    /// None where the `clientConfig` names no server.
+    /// The HTTP client for this server, or `None` if the `clientConfig` names no server.
     client: Option<Result<HttpClient, CaBundleError>>,
     large_responses: Semaphore,
 }
@@ -72,7 +71,7 @@ impl WebhookServers {
         }
     }
 
-    /// The server of a `clientConfig`. An invalid one fails when it is called.
+    /// Returns the server for a `clientConfig`. An invalid configuration causes an error only when the server is called.
     pub fn at(&self, client_config: &Value) -> Arc<WebhookServer> {
         let config = ClientConfig::new(client_config);
         let mut servers = self.servers.lock();
@@ -93,8 +92,11 @@ impl WebhookServers {
 }
 
 impl ClientFactory {
+    /// Creates an HTTP client for `location` that trusts `ca_bundle`.
+    ///
     /// # Errors
-    /// For a bundle without certificates.
+    ///
+    /// Fails if the bundle contains no certificate.
     fn client(&self, location: Location, ca_bundle: &[u8]) -> Result<HttpClient, CaBundleError> {
         let mut tls = client_tls(Trust::Bundle(ca_bundle), None)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -107,7 +109,8 @@ impl WebhookServer {
     /// Posts a document and reads the response. The server gets the timeout as a query parameter.
     ///
     /// # Errors
-    /// When it cannot be reached, times out, or responds with an error status.
+    ///
+    /// Fails if the server cannot be reached, times out, or responds with an error status.
     pub async fn post(&self, body: Bytes, timeout: Duration) -> Result<Reply, WebhookError> {
         let seconds = timeout.as_millis().div_ceil(1000);
         let query = format!("?timeout={seconds}s");

@@ -1,7 +1,7 @@
-//! What the API server itself costs per operation, without HTTP, TLS and disk: the whole pipeline over a store in memory.
+//! Benchmarks the API server's own cost per operation, without HTTP, TLS and disk: the whole pipeline over an in-memory store.
 //!
-//! `cargo run --release -p api-server --example bench`. Prints operations per second of one caller and of many, and the
-//! process's CPU time per operation. Names as arguments choose some, e.g. `-- create delete`.
+//! Run it with `cargo run --release -p api-server --example bench`. It prints operations per second for one caller and for many, and the
+//! process's CPU time per operation. Arguments select benchmarks by name, such as `-- create delete`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use futures::StreamExt;
 use http::HeaderMap;
 use pki::{Pki, PkiConfig, PkiError};
 
-/// ConfigMaps that are written and read.
+/// The number of ConfigMaps that are written and read.
 const OBJECTS: usize = 10_000;
-/// Callers at the same time.
+/// The number of concurrent callers.
 const CALLERS: usize = 50;
-/// In-process watchers of every change.
+/// The number of in-process watchers that receive every change.
 const WATCHERS: usize = 100;
 const JSON: &str = "application/json";
 const MERGE: &str = "application/merge-patch+json";
@@ -121,7 +121,7 @@ where
     println!("{name:<24} {rate:>10.0}/s {each:>10.1} us of CPU each");
 }
 
-/// The cluster's admission, for callers who may do everything.
+/// Builds the benchmark's security setup: the cluster's real admission plugins, and callers who may do everything.
 fn security() -> Result<SecurityParts, PkiError> {
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let folder = std::env::temp_dir().join(format!("api-server-bench-{}", std::process::id()));
@@ -171,7 +171,7 @@ fn config(parts: SecurityParts) -> Config {
     }
 }
 
-/// Updates that many watchers receive.
+/// Measures updates that many watchers receive.
 async fn fan_out(
     backend: &Arc<dyn Backend>,
     object: &impl Fn(usize, &str) -> String,
@@ -204,7 +204,7 @@ async fn fan_out(
     Ok(())
 }
 
-/// Lists that look at every object and show none.
+/// Measures lists whose selectors examine every object and match none.
 async fn select(backend: &Arc<dyn Backend>) {
     measure("label", OBJECTS, |i| {
         call(

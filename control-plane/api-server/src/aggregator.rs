@@ -1,8 +1,8 @@
-//! APIs that other servers serve: an APIService names a group and version, and the Service behind which they are served.
+//! API aggregation: an APIService names a group and version, and the Service of the server that serves them.
 //!
-//! `Aggregator` keeps a snapshot of all APIServices, which each server rebuilds when one changes. Requests for what another
-//! server serves are handed on to it (`proxy`), also where this server knows the group itself. What all serve together is
-//! one document for clients: `discovery` and `openapi` add the others' parts to this server's own.
+//! `Aggregator` keeps a snapshot of all APIServices, which each server rebuilds when one changes. Requests for an aggregated API are
+//! forwarded to its server (`proxy`), even if this server knows the group itself. Clients see one set of documents, because `discovery` and
+//! `openapi` add the aggregated servers' parts to this server's own.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator`.
 
@@ -41,39 +41,39 @@ pub(crate) use remote::{Remote, aggregator_user};
 
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 pub(crate) const PLURAL: &str = "apiservices";
-/// How often other servers are asked again what they serve.
+/// The interval at which the discovery of aggregated API servers is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// What callers in the process take of one response of an aggregated API.
+/// The maximum size of an aggregated API's response to an in-process caller.
 pub(crate) const RESPONSE_BYTES_LIMIT: usize = 32 << 20;
-/// Changes that are looked at together.
+/// The maximum number of APIService changes that are processed in one batch.
 const CHANGES_AT_ONCE: usize = 1024;
 
 /// All APIServices, as they were at one moment.
 #[derive(Default)]
 struct Snapshot {
-    /// By group and version: those that other servers serve.
+    /// The APIs that aggregated servers serve, by group and version.
     remote: HashMap<String, HashMap<String, Arc<Remote>>>,
-    /// By group and version, of all that are served.
+    /// The priorities of all served APIs, by group and version.
     priorities: HashMap<String, HashMap<String, Priority>>,
 }
 
-/// Where a group stands among groups, and a version in its group: the highest first.
+/// An APIService's priorities, which order its group among groups and its version within the group, highest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Priority {
     group: i64,
     version: i64,
 }
 
-/// What other servers serve.
+/// Tracks the APIs that aggregated API servers serve.
 pub(crate) struct Aggregator {
     dialer: Arc<Dialer>,
     reader: Arc<dyn ObjectReader>,
     registry: Arc<Registry>,
-    /// By what other servers know this one.
+    /// The client certificate with which this server authenticates to aggregated API servers.
     identity: Option<Arc<dyn ResolvesClientCert>>,
     now: ArcSwap<Snapshot>,
     metrics: AggregatorMetrics,
-    /// Grows with each change of the snapshot, and whenever a server's discovery changes.
+    /// A counter that is incremented whenever the snapshot or an aggregated server's discovery changes.
     changes: Arc<AtomicU64>,
 }
 
@@ -95,7 +95,7 @@ impl Aggregator {
         }
     }
 
-    /// Who serves a group and version, if it is not this server.
+    /// Returns the aggregated server for a group and version, if there is one.
     pub fn remote(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
         let snapshot = self.now.load();
         if snapshot.remote.is_empty() {
@@ -112,7 +112,7 @@ impl Aggregator {
         named.is_some_and(|(group, version)| self.remote(group, version).is_some())
     }
 
-    /// Who serves a request, if it is not this server.
+    /// Returns the aggregated server that serves a request, if there is one.
     pub fn remote_for(&self, info: &RequestInfo) -> Option<Arc<Remote>> {
         if info.is_resource {
             return self.remote(&info.group, &info.version);
@@ -126,7 +126,7 @@ impl Aggregator {
         self.remote(group, version)
     }
 
-    /// Who serves a resource in the highest version, if it is not this server.
+    /// Returns the aggregated server that serves a resource in its highest version, if there is one.
     pub fn serves(&self, group: &str, plural: &str) -> Option<Arc<Remote>> {
         let snapshot = self.now.load();
         let versions = snapshot.remote.get(group)?;
@@ -142,7 +142,7 @@ impl Aggregator {
         highest(&|remote| remote.lists(plural)).or_else(any)
     }
 
-    /// Stays the same as long as the parts that others have in documents do.
+    /// Returns a counter that stays the same as long as the aggregated servers' parts of the discovery and OpenAPI documents do.
     pub fn state(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
@@ -168,7 +168,7 @@ impl Aggregator {
         }
     }
 
-    /// Returns those whose discovery may have changed.
+    /// Rebuilds the snapshot from the APIServices, and returns the servers whose discovery may have changed.
     fn draw(&self) -> Vec<Arc<Remote>> {
         let before = self.now.load();
         let mut snapshot = Snapshot::default();
@@ -214,7 +214,7 @@ impl Snapshot {
         self.remote.values().flat_map(|versions| versions.values())
     }
 
-    /// Those of all APIServices.
+    /// Returns the names of all APIServices.
     fn names(&self) -> BTreeSet<String> {
         let groups = self.priorities.iter();
         let names = groups.flat_map(|(group, versions)| {

@@ -1,8 +1,8 @@
-//! The audit log: who did what when, one line of JSON (`audit.k8s.io/v1` Event) for each stage of a request that the
-//! policy asks for.
+//! The audit log: one line of JSON (an `audit.k8s.io/v1` Event) for each stage of a request that the policy selects.
 //!
-//! `policy` decides from what is known when a request's sender is; `record` tracks one request; `event` is the line;
-//! `log` writes and `webhook` sends. Requests never wait for the disk: lines go through a bounded queue, and what does not fit is counted.
+//! `policy` decides from what is known once the request is authenticated, `record` tracks one request, and `event` is the line. `log`
+//! writes lines, and `webhook` sends them. Requests never wait for the disk: lines go through a bounded queue, and those that do not fit
+//! are dropped and counted.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/audit`.
 
@@ -28,30 +28,31 @@ pub use policy::PolicyError;
 pub use webhook::AuditWebhookConfig;
 use webhook::WebhookBackend;
 
-/// Where the audit log goes, and what is in it. The defaults are kube-apiserver's, but that it is on.
+/// The destination and policy of the audit log. The defaults are those of kube-apiserver, except that auditing is on.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
-    /// A Policy of `audit.k8s.io/v1`; without it writes from outside of this process and reads of Secrets are recorded.
+    /// The file with an `audit.k8s.io/v1` Policy. Without it, writes from outside this process and reads of Secrets are recorded.
     pub policy_file: Option<PathBuf>,
-    /// `-` is standard output, and an empty one is no log.
+    /// The path of the log file. `-` is standard output, and an empty path disables the log.
     pub path: PathBuf,
-    /// Megabytes at which the file is put aside.
+    /// The size in megabytes at which the log file is rotated.
     pub max_size_megabytes: u64,
-    /// Days after which old files are deleted; 0 never.
+    /// The age in days at which rotated files are deleted. With 0, they are never deleted for their age.
     pub max_age_days: u64,
-    /// Old files that are kept; 0 all.
+    /// The number of rotated files that are kept. With 0, all are kept.
     pub max_backups: usize,
     /// Whether old files are compressed with gzip.
     pub compress: bool,
-    /// Where the events go besides.
+    /// The webhook to which audit events are also sent.
     pub webhook: Option<AuditWebhookConfig>,
 }
 
 impl AuditConfig {
-    /// Reads the policy as a start does, and returns the fields of it that are ignored.
+    /// Loads the policy as the server does at startup, and returns the fields in it that are ignored.
     ///
     /// # Errors
-    /// When the policy cannot be used.
+    ///
+    /// Fails if the policy cannot be used.
     pub fn check_policy(&self) -> Result<Vec<String>, AuditError> {
         Ok(self.policy()?.unknown_fields())
     }
@@ -63,7 +64,7 @@ impl AuditConfig {
     }
 }
 
-/// Why there can be no audit log.
+/// The reason why the audit log cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
     #[error("failed to read audit policy {}: {source}", path.display())]
@@ -88,13 +89,13 @@ static ERRORS: CounterVec<0> = ApiServer.counter(
     [],
 );
 
-/// Shows the counters before their first event.
+/// Registers the audit counters, so that they are exported before the first event.
 pub(crate) fn register_metrics() {
     EVENTS.with([]);
     ERRORS.with([]);
 }
 
-/// The policy and the log. Cheap to clone.
+/// The audit policy and the audit log. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Auditor(Arc<Shared>);
 
@@ -106,10 +107,11 @@ struct Shared {
 }
 
 impl Auditor {
-    /// Nothing is written until the caller runs the writer.
+    /// Loads the policy and opens the audit log. Nothing is written until the caller runs the returned writer.
     ///
     /// # Errors
-    /// When the policy or the log's file cannot be used.
+    ///
+    /// Fails if the policy or the log file cannot be used.
     pub fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
         let policy = config.policy()?;
         let (log, writer) = Log::open(config)?;
@@ -141,7 +143,7 @@ impl Auditor {
         )))
     }
 
-    /// It sends nothing until the caller runs it.
+    /// Returns the audit webhook's backend, if one is configured. It sends nothing until the caller runs it.
     pub fn webhook(&self) -> Option<Arc<WebhookBackend>> {
         self.0.log.webhook.clone()
     }

@@ -1,5 +1,5 @@
-//! What every API server does by itself as a client of its own API: bootstrap objects, the CRD controller, and the objects of
-//! flow control.
+//! The controllers that every API server runs as a client of its own API: for bootstrap objects, for CRDs, and for the objects of flow
+//! control.
 //!
 //! Upstream: `pkg/controlplane/controller`.
 

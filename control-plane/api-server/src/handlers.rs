@@ -1,4 +1,4 @@
-//! What an authorized request does: verbs, subresources, virtual resources and non-resource paths.
+//! The handlers of authorized requests: verbs, subresources, virtual resources and non-resource paths.
 //!
 //! All of them take [`Core`], the shared state of the server.
 //!

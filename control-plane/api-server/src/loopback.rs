@@ -26,7 +26,7 @@ use crate::proxy::succeeded;
 use crate::storage::cache::{Caches, Change, EventType, KindCache, Watch};
 use crate::storage::scope::Scope;
 
-/// Hands calls to the API server; empty until it is started.
+/// Passes in-process calls to the API server. It is empty until the server has started.
 #[derive(Default)]
 pub(crate) struct Loopback(OnceLock<Arc<Core>>);
 
@@ -43,7 +43,7 @@ impl Loopback {
     }
 }
 
-/// What upstream's components call themselves: it names the owners of fields, and stands in the audit log.
+/// Returns the User-Agent that upstream's component of this name sends. It names the field manager, and appears in the audit log.
 fn agent(user: &str) -> HeaderValue {
     HeaderValue::from_static(match user {
         "system:apiserver" => "kube-apiserver",
@@ -116,7 +116,7 @@ impl Backend for Loopback {
     }
 }
 
-/// Watches a cache; starts over by itself when it was cut off.
+/// A watch of a cache for in-process callers, which restarts by itself when it is cut off.
 struct Feed {
     caches: Arc<Caches>,
     cache: Arc<KindCache>,
@@ -124,7 +124,7 @@ struct Feed {
 }
 
 impl Feed {
-    /// The events are made one by one: the JSON of all packed objects may not fit into memory.
+    /// Waits for the next batch of events. They are produced lazily, because the JSON of all packed objects may not fit into memory.
     async fn step(self) -> Option<(impl Iterator<Item = RawEvent> + Send, Self)> {
         let Self {
             caches,
@@ -159,7 +159,7 @@ impl Feed {
     }
 }
 
-/// `None` if the store cannot be read: the stream then ends.
+/// Starts a watch of all objects in the cache. Returns `None` if the store cannot be read, which ends the stream.
 async fn everything(caches: &Caches, cache: &KindCache) -> Option<Watch> {
     let watch = caches.watch_from_now(cache, Arc::new(Scope::everything()), true);
     watch.await.ok().inspect(Watch::allow_lag)

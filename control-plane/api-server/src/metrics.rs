@@ -13,7 +13,7 @@ pub(crate) use requests::{RequestTimer, remove_resources};
 
 /// The metrics that belong to one server; the others are statics.
 pub(crate) struct Metrics {
-    /// Where requests run. Scrapes run with the heavy work.
+    /// The runtime on which requests run. It is stored because scrapes run on the heavy work pool instead.
     pub runtime: Handle,
     pub health_checks: HealthChecks,
 }

@@ -102,7 +102,7 @@ impl Core {
         (outcome, audit_id)
     }
 
-    /// Records the outcome in the audit log. A list that it wants whole is put together with the heavy work.
+    /// Records the outcome in the audit log. If the log needs the whole body of a list, that is assembled on the heavy work pool.
     async fn concluded(
         &self,
         record: Box<Record>,
@@ -197,7 +197,7 @@ impl Core {
         Ok(response)
     }
 
-    /// Runs a request that ends, once its body is there and flow control lets it.
+    /// Runs a non-streaming request, once its body has arrived and flow control has given it a seat.
     async fn with_seat(
         self: &Arc<Self>,
         cx: Context,
@@ -216,7 +216,7 @@ impl Core {
         seats::holding(seats, pin!(self.work(cx, body))).await
     }
 
-    /// Runs a request that ends: where everybody is served, or with the heavy work.
+    /// Runs a non-streaming request, either on the main runtime or on the heavy work pool.
     async fn work(self: &Arc<Self>, cx: Context, body: Bytes) -> Result<Response, Status> {
         let info = &cx.info;
         let sort = flow_control::hash((&cx.user.name, info.verb, &info.resource, &info.namespace));
@@ -241,7 +241,7 @@ impl Core {
         }
     }
 
-    /// A request's work with all that it needs, for other threads.
+    /// Returns a future that owns everything needed to run the request, so that it can move to another thread.
     fn owned(
         self: Arc<Self>,
         cx: Context,
@@ -257,7 +257,7 @@ impl Core {
         Box::pin(work.in_current_span())
     }
 
-    /// Runs a request whose response has no end of its own. A watch holds seats until its response begins.
+    /// Runs a streaming request. A watch holds its seats only until its response begins.
     async fn stream(
         self: &Arc<Self>,
         cx: Context,
@@ -298,7 +298,8 @@ impl Core {
         Ok(response)
     }
 
-    /// Returns who asks and who impersonates that user, if anyone does. Begins the record where the audit policy wants one.
+    /// Authenticates the request, and returns its user and the impersonating user, if any. It also starts the audit record if the policy
+    /// requires one.
     async fn identify(
         &self,
         known: Option<Arc<UserInfo>>,
@@ -359,8 +360,8 @@ impl Core {
     }
 }
 
-/// The span that names a request in every log line of it. At `debug`: an enabled span formats its fields for each request,
-/// whether or not anything is logged. `--log-level info,api_server::pipeline=debug` enables it alone.
+/// Returns the tracing span that identifies a request in each of its log lines. The span has the level `debug`, because an enabled span
+/// formats its fields for every request, even if nothing is logged. `--log-level info,api_server::pipeline=debug` enables only this span.
 fn request_span(info: &RequestInfo) -> Span {
     tracing::debug_span!(
         "request",
@@ -379,10 +380,10 @@ fn is_stream(info: &RequestInfo) -> bool {
 }
 
 const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, private");
-/// The request's id in the audit log.
+/// The response header that holds the request's id in the audit log.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// The response to a request that met a fault of ours, which ends nothing but that request.
+/// Builds the response for a request whose handler panicked. The panic ends only that request.
 fn panicked(request: &RequestTimer, panic: &(dyn Any + Send)) -> Status {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));

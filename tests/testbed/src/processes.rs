@@ -16,7 +16,7 @@ fn all() -> impl Iterator<Item = ProcessId> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(ProcessId))
 }
 
-/// Those on the host that has this network namespace. Containers have namespaces of their own.
+/// Returns the processes in a host's network namespace. This excludes containers, which have their own namespaces.
 pub fn in_namespace(namespace: &Path) -> Vec<ProcessId> {
     let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
     let Some(wanted) = identity(namespace) else {
@@ -26,7 +26,7 @@ pub fn in_namespace(namespace: &Path) -> Vec<ProcessId> {
     all().filter(is_inside).collect()
 }
 
-/// Those whose environment has every one of these `NAME=VALUE`.
+/// Returns the processes whose environment contains all of these `NAME=VALUE` entries.
 pub fn with_variables(marks: &[String]) -> Vec<ProcessId> {
     let has_all = |process: &ProcessId| {
         let environment = fs::read(process.file("environ")).unwrap_or_default();
@@ -36,7 +36,7 @@ pub fn with_variables(marks: &[String]) -> Vec<ProcessId> {
     all().filter(has_all).collect()
 }
 
-/// Those that were started by one of `parents`, as a container is by its shim.
+/// Returns the child processes of `parents`, such as the containers of a shim.
 pub fn children(parents: &[ProcessId]) -> Vec<ProcessId> {
     let is_child = |process: &ProcessId| process.parent().is_some_and(|p| parents.contains(&p));
     all().filter(is_child).collect()

@@ -1,6 +1,7 @@
-//! Numbers from a seed: the same on every machine and in every version, so that a seed replays a run's schedule.
+//! A seeded random number generator that gives the same numbers on every machine and in every version, so that a seed reproduces a run's
+//! schedule.
 //!
-//! SplitMix64 (Steele, Lea, Flood 2014). Not for secrets.
+//! It is SplitMix64 (Steele, Lea, Flood 2014), and not suitable for secrets.
 
 #[derive(Clone)]
 pub struct Random(u64);
@@ -10,7 +11,7 @@ impl Random {
         Self(seed)
     }
 
-    /// A stream of its own, so that who draws how often does not change what others get.
+    /// Derives an independent generator, so that the draws of one user do not change the numbers that others get.
     pub fn fork(&self, number: u64) -> Self {
         let mut fork = Self(self.0 ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
         fork.next_u64();
@@ -25,7 +26,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`, which is not 0.
+    /// Returns a random number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next_u64() % bound
     }
@@ -38,7 +39,7 @@ impl Random {
         self.below(100) < chance
     }
 
-    /// One of `items`, of which there is at least one.
+    /// Returns a random element of `items`, which must not be empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.index(items.len())]
     }
@@ -59,7 +60,7 @@ mod tests {
     use super::Random;
 
     #[test]
-    fn a_seed_gives_the_same_numbers_for_ever() {
+    fn seed_always_gives_the_same_numbers() {
         let mut random = Random::new(1);
         assert_eq!(random.next_u64(), 0x910a_2dec_8902_5cc1);
         assert_ne!(

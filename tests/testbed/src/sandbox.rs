@@ -33,7 +33,7 @@ pub fn enter() -> Result<()> {
     restart_in("sandbox.sh")
 }
 
-/// The same with `scripts/fail-on-panic.sh`, which the sandbox includes.
+/// Replaces this process with the same command under `scripts/fail-on-panic.sh`, which the sandbox script also includes.
 pub fn fail_on_panic() -> Result<()> {
     if std::env::var_os("XEBEC_PANIC_LOG").is_some() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What the day's load writes.
+//! The objects that the `day` benchmark writes.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use testbed::Random;
 use crate::definitions::folder;
 
 pub const NAMESPACE: &str = "day";
-/// Before base64, which Helm applies itself.
+/// The size of a Helm release before Helm's own base64 encoding.
 const RELEASE_BYTES: usize = 150_000;
 
 /// An object for server-side apply. It is JSON, which is what client-go sends.
@@ -23,7 +23,7 @@ pub struct Manifest {
     pub body: Bytes,
 }
 
-/// Without those that need a conversion webhook.
+/// Reads the CRDs in a folder, except those that need a conversion webhook.
 pub fn crds(from: &Path) -> Result<Vec<Manifest>> {
     let mut crds = folder::originals(from)?;
     crds.retain(|crd| crd["spec"]["conversion"]["strategy"] != "Webhook");
@@ -57,7 +57,7 @@ fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) -> Manifest
     }
 }
 
-/// Random bytes stand for the compressed release.
+/// Builds the Secret that stores a Helm release. Random bytes stand in for the compressed release.
 pub fn release(number: usize) -> Bytes {
     let mut random = Random::new(0).fork(number as u64);
     let bytes: Vec<u8> = (0..RELEASE_BYTES / 8)

@@ -1,20 +1,20 @@
-//! The day's results: their table, and what got worse from one server to another.
+//! The results of the `day` benchmark: their table, and the regressions from one server to another.
 
 use crate::store::report::{median, row, table};
 
-/// Of all processes of the control plane together.
+/// The resource usage of one benchmark step, summed over all processes of the control plane.
 pub struct Step {
     pub name: &'static str,
     pub cpu_seconds: f64,
     pub written_mb: f64,
-    /// At the step's end.
+    /// Anonymous memory at the end of the step, in MB.
     pub anonymous_mb: f64,
 }
 
 struct Cost {
     name: &'static str,
     of: fn(&Step) -> f64,
-    /// A smaller difference is no regression: clock ticks are coarse, and a flush may fall into either of two steps.
+    /// The smallest difference that counts as a regression. Clock ticks are coarse, and a flush may fall into either of two steps.
     noise: f64,
 }
 
@@ -36,7 +36,7 @@ const COSTS: [Cost; 3] = [
     },
 ];
 
-/// The rounds of one server.
+/// The results of all rounds for one server.
 pub struct Run {
     server: String,
     rounds: Vec<Vec<Step>>,

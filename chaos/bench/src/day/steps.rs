@@ -1,4 +1,4 @@
-//! The steps of the day, with the headers of client-go: gzip always, and protobuf for built-in kinds.
+//! The steps of the `day` benchmark. Requests have the headers of client-go: gzip always, and protobuf for built-in kinds.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::{Connection, Kubeconfig, cpu};
 
 const CLIENTS: usize = 4;
 const DEPLOYMENTS: usize = 300;
-/// For controllers to react to a step.
+/// The time that controllers get to react to a step.
 const SETTLE: Duration = Duration::from_secs(5);
 
 struct Day<'a> {
-    /// Spread over the masters.
+    /// The client connections, spread over the masters.
     connections: Vec<Connection>,
     pids: &'a [u32],
 }
@@ -109,7 +109,7 @@ impl Day<'_> {
         all.buffer_unordered(CLIENTS).try_collect().await
     }
 
-    /// As the cluster cache of a GitOps controller does. A watch returns its path when it ends.
+    /// Watches every resource, as the cluster cache of a GitOps controller does. Each watch task returns its path when it ends.
     async fn watch_all(&self, watches: &mut JoinSet<Result<String>>) -> Result<()> {
         for (number, path) in watchable(&self.connections[0])
             .await?

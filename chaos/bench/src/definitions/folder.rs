@@ -1,4 +1,4 @@
-//! Definitions from files, as charts ship them.
+//! Reads CRDs from files, as charts ship them.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::text;
 
-/// So many definitions: those of a folder's YAML and JSON files, in groups of other names, and again until there are enough.
+/// Returns `count` CRDs: those of the folder's YAML and JSON files, copied into renamed API groups as often as needed.
 pub fn read(folder: &Path, count: usize) -> Result<Vec<Value>> {
     let found = originals(folder)?;
     (0..count)
@@ -15,7 +15,7 @@ pub fn read(folder: &Path, count: usize) -> Result<Vec<Value>> {
         .collect()
 }
 
-/// The definitions in the folder's files, unchanged.
+/// Returns the CRDs in the folder's files, unchanged.
 pub fn originals(folder: &Path) -> Result<Vec<Value>> {
     let unreadable = || format!("cannot read {}", folder.display());
     let mut files = Vec::new();
@@ -50,7 +50,7 @@ fn documents(file: &Path) -> Result<Vec<Value>> {
     Ok(serde_saphyr::from_multiple_with_options(&text, options)?)
 }
 
-/// The same definition in another group, beside which the original may exist.
+/// Returns a copy of the CRD in another API group, so that it can coexist with the original.
 fn renamed(crd: &Value, copy: usize) -> Result<Value> {
     let group = format!("{}.b{copy}.example.com", text(crd, "/spec/group")?);
     let name = format!("{}.{group}", text(crd, "/spec/names/plural")?);
@@ -78,7 +78,7 @@ spec: {group: example.org, names: {plural: bs}}
 ";
 
     #[test]
-    fn a_folder_gives_as_many_definitions_as_wanted() {
+    fn crds_of_a_folder_are_copied_until_the_requested_count_is_reached() {
         let folder = tempfile::tempdir().unwrap();
         let nothing = read(folder.path(), 3).unwrap_err().to_string();
         assert!(

@@ -1,11 +1,12 @@
-//! Definitions made from their number: nested schemas, mostly descriptions, as generators write them from an operator's types.
+//! Generates CRDs from a number. They have nested schemas that consist mostly of descriptions, like those generated from an operator's
+//! types.
 
 use serde_json::{Map, Value, json};
 use testbed::Random;
 
-/// Bytes of the fields of one definition.
+/// The total size of the fields of one generated CRD, in bytes.
 const SIZE: usize = 73_000;
-/// Levels of objects below `spec` and `status`.
+/// The nesting depth of objects below `spec` and `status`.
 const DEPTH: usize = 4;
 const GROUP_SIZE: usize = 10;
 const WORDS: [&str; 24] = [
@@ -35,7 +36,7 @@ const WORDS: [&str; 24] = [
     "volume",
 ];
 
-/// The definition of a number, always the same.
+/// Generates a CRD. The same `number` always gives the same CRD.
 pub fn crd(number: usize) -> Value {
     let mut random = Random::new(number as u64);
     let group = format!("g{}.bench.example.com", number / GROUP_SIZE);
@@ -70,7 +71,7 @@ pub fn crd(number: usize) -> Value {
     })
 }
 
-/// An object with fields of about so many bytes.
+/// Generates the schema of an object whose fields take about `size` bytes.
 fn object(random: &mut Random, depth: usize, size: usize) -> Value {
     let mut properties = Map::new();
     let mut written = 0;
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn definitions_differ_and_have_the_size_of_real_ones() {
+    fn generated_crds_differ_and_are_as_large_as_real_ones() {
         let all: Vec<String> = (0..50).map(|n| crd(n).to_string()).collect();
         for text in &all {
             assert!((70_000..85_000).contains(&text.len()), "{}", text.len());

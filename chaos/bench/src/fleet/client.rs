@@ -1,4 +1,4 @@
-//! The fleet's requests. Like client-go, it repeats those that a busy server rejects.
+//! The API client of the simulated fleet. Like client-go, it retries requests that a busy server rejects.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use crate::connection::PROTOBUF;
 use crate::{Connection, Kubeconfig};
 
-/// Each holds a watch, and servers limit the streams of a connection.
+/// The number of simulated nodes that share a connection. Each node holds a watch, and servers limit the streams of a connection.
 const NODES_PER_CONNECTION: usize = 25;
 const ATTEMPTS: usize = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connection `n` leads to master `n`, modulo their number.
+    /// Opens the fleet's connections. Connection `n` goes to master `n` modulo the number of masters.
     pub async fn connect(masters: &[Kubeconfig], nodes: usize) -> Result<Self> {
         let count = nodes.div_ceil(NODES_PER_CONNECTION).max(masters.len());
         let mut connections = Vec::new();
@@ -49,7 +49,7 @@ impl Client {
         &self.connections[number % self.connections.len()]
     }
 
-    /// It is no error if an object to create exists, or one to change is gone.
+    /// Sends a write request. It is not an error if the object to create already exists, or if the object to change is gone.
     pub async fn write(&self, number: usize, verb: Verb, path: &str, body: String) -> Result<()> {
         let (method, media_type) = match verb {
             Verb::Create => (Method::POST, "application/json"),

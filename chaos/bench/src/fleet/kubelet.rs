@@ -24,9 +24,9 @@ const WATCH_BACKOFF: Duration = Duration::from_secs(1);
 
 pub struct Kubelets {
     pub client: Client,
-    /// Pods that run now.
+    /// The number of pods that are currently running.
     pub running: AtomicUsize,
-    /// Pods that have ever run.
+    /// The number of pods that have ever started.
     pub started: AtomicU32,
     /// The first error of any task.
     pub failure: Mutex<Option<anyhow::Error>>,
@@ -104,7 +104,7 @@ struct Kubelet {
 }
 
 impl Kubelet {
-    /// Lists and watches, and again whenever the server ends the watch.
+    /// Lists and watches the node's pods, and starts over whenever the server ends the watch.
     async fn run(mut self, node: String) -> Result<()> {
         let connection = self.all.client.connection(self.number).accepting(PROTOBUF);
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");

@@ -1,4 +1,4 @@
-//! The steps of a fleet's life, and what is measured in each.
+//! The steps of the fleet benchmark, and what is measured in each step.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,7 @@ struct Life<'a> {
     size: Size,
     pids: &'a [u32],
     kubelets: Arc<Kubelets>,
-    /// Microseconds of the other client's writes in this step.
+    /// The latency of the probe client's writes in the current step, in microseconds.
     latency: Arc<Mutex<Histogram<u64>>>,
 }
 
@@ -79,7 +79,7 @@ async fn for_each(count: usize, work: impl AsyncFn(usize) -> Result<()>) -> Resu
     all.buffer_unordered(WORKERS).try_collect().await
 }
 
-/// The other client: it changes a ConfigMap, over a connection of its own.
+/// Measures write latency as a separate client that keeps updating a ConfigMap over its own connection.
 async fn probe(client: Client, latency: Arc<Mutex<Histogram<u64>>>) -> Result<()> {
     let maps = "/api/v1/namespaces/default/configmaps";
     client
@@ -127,7 +127,8 @@ impl Life<'_> {
         self.kubelets.failure.lock().take().map_or(Ok(()), Err)
     }
 
-    /// The longer a look takes, the rarer it is: the server's time shall go into the fleet.
+    /// Polls until `done` returns true. The slower a poll is, the longer the pause after it, so that the server spends its time on the
+    /// fleet.
     async fn wait(&self, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
         loop {
             self.check_kubelets()?;

@@ -1,4 +1,4 @@
-//! What the fleet writes, as JSON.
+//! The objects that the simulated fleet writes, as JSON.
 
 use std::net::Ipv4Addr;
 
@@ -87,7 +87,7 @@ pub fn deployment(name: &str, strict: bool) -> String {
     json!({"metadata": {"name": name}, "spec": spec}).to_string()
 }
 
-/// The status of the fleet's `number`th pod.
+/// Returns the status of the fleet's `number`th pod in the phase Running, as JSON.
 pub fn running(number: u32) -> String {
     let ip = Ipv4Addr::from_bits(Ipv4Addr::new(10, 64, 0, 1).to_bits() + number);
     let now = now();

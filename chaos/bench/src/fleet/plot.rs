@@ -8,7 +8,7 @@ const COLOURS: [&str; 5] = ["#d55e00", "#0072b2", "#999999", "#009e73", "#cc79a7
 const WIDTH: f64 = 330.0;
 const HEIGHT: f64 = 220.0;
 
-/// Whole powers of ten around some values.
+/// A logarithmic axis whose ends are the whole powers of ten that enclose the plotted values.
 struct Axis {
     lowest: i32,
     highest: i32,
@@ -23,7 +23,7 @@ impl Axis {
         }
     }
 
-    /// From 0 to 1.
+    /// Returns the position of `value` on the axis, from 0 to 1.
     fn place(&self, value: f64) -> f64 {
         (value.max(1.0).log10() - f64::from(self.lowest)) / f64::from(self.highest - self.lowest)
     }

@@ -1,4 +1,4 @@
-//! The results of fleets: their file and their table.
+//! The results of the fleet benchmark: their file and their table.
 
 use std::fmt;
 use std::path::Path;
@@ -17,7 +17,7 @@ pub struct Run {
     pub steps: Vec<Step>,
 }
 
-/// CPU time and memory are those of all masters together; the latencies are those of the other client's writes.
+/// The measurements of one step. CPU time and memory are summed over all masters; the latencies are those of the probe client's writes.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct Step {
     pub name: String,

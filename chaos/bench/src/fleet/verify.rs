@@ -1,4 +1,4 @@
-//! What must hold in a fleet: Deployments complete, no node is taken for dead, and no Event is lost without a count.
+//! The invariants of the fleet benchmark: Deployments complete, no node is marked as lost, and every dropped Event is counted.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::objects::{DEPLOYMENTS, NAMESPACE};
 use crate::Connection;
 
 const PAGE: usize = 5000;
-/// Events are written behind the work that they report.
+/// How long to wait for Events, which are written later than the work that they report.
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(120);
 const DROPPED_EVENTS: &str = "xebec_events_dropped";
 
@@ -29,7 +29,7 @@ struct Object {
     status: Value,
 }
 
-/// The objects of a list for which `counts` holds.
+/// Lists objects, and returns the number for which `counts` returns true.
 async fn count<T: DeserializeOwned>(
     connection: &Connection,
     path: &str,
@@ -64,7 +64,7 @@ pub async fn complete_deployments(connection: &Connection, generation: usize) ->
     .await
 }
 
-/// The simulated kubelets write their status once, so a node that was ever taken for dead still shows it.
+/// Checks that no node was ever marked as lost. The simulated kubelets write their status only once, so such a node would still show it.
 pub async fn nodes(connection: &Connection, nodes: usize) -> Result<()> {
     let ready = count(connection, "/api/v1/nodes", "", |Object { status }| {
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -76,7 +76,8 @@ pub async fn nodes(connection: &Connection, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Each pod has its Event `Scheduled`, or the masters have counted as many as dropped. A server without that metric may lose them.
+/// Checks that each pod has its `Scheduled` Event, or that the masters have counted the missing Events as dropped. A server without that
+/// metric may lose Events.
 pub async fn events(client: &Client, masters: usize, pods: usize) -> Result<()> {
     let path = format!("{NAMESPACE}/events");
     until(EVENTS_TIMEOUT, async || {

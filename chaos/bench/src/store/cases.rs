@@ -1,4 +1,4 @@
-//! The cases: what one operation is, for how many clients.
+//! The cases of the store benchmark. Each case defines its operation and its number of clients.
 
 use std::sync::LazyLock;
 
@@ -13,15 +13,16 @@ use super::server::Server;
 use super::watch;
 use super::wire::Wire;
 
-/// Keys that every case works on; made before the first.
+/// The number of keys that every case uses. They are created before the first case.
 pub const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
 const VALUE_POOL_BYTES: usize = 1024 * 1024;
 const RANGE_KEYS: u64 = 100;
-/// Clients for each connection: few connections keep the client cheap, one stream limit must not be hit.
+/// The number of clients that share a connection. Few connections keep the client cheap, but a connection's stream limit must not be
+/// reached.
 const CLIENTS_PER_CONNECTION: usize = 50;
 
-/// What a case's clients do.
+/// The operation that the clients of a benchmark case perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Put,
@@ -33,11 +34,11 @@ pub enum Kind {
     ReadModifyWrite,
     /// Puts that 100 watchers see; counts events.
     Watch,
-    /// Puts at a given rate: latency is what counts.
+    /// Puts at a fixed rate, to measure latency.
     OpenLoop,
 }
 
-/// A row of the report.
+/// One benchmark case, which becomes a row of the report.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
     pub name: &'static str,
@@ -53,7 +54,7 @@ const fn case(name: &'static str, clients: usize, kind: Kind) -> Case {
     }
 }
 
-/// In the order in which they run.
+/// All benchmark cases, in the order in which they run.
 pub const CASES: &[Case] = &[
     case("put-1", 1, Kind::Put),
     case("put-10", 10, Kind::Put),
@@ -78,7 +79,7 @@ pub fn key(number: u64) -> Bytes {
     Bytes::from(format!("/bench/{:08}", number.wrapping_mul(7919) % KEYS))
 }
 
-/// Random bytes, others for each number: a store that compresses wins nothing by it.
+/// Returns a value of random bytes that differs for each `number`, so that a store gains nothing from compression.
 pub fn value(number: u64) -> Bytes {
     static POOL: LazyLock<Bytes> = LazyLock::new(|| {
         let mut random = Random::new(KEYS);
@@ -89,21 +90,21 @@ pub fn value(number: u64) -> Bytes {
     POOL.slice(at..at + VALUE_BYTES)
 }
 
-/// What the load looks at in the response to a range; the rest is skipped, not copied.
+/// The fields of a range response that the load generator decodes. The other fields are skipped, not copied.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Rows {
     #[prost(message, repeated, tag = "2")]
     kvs: Vec<Row>,
 }
 
-/// A key and its value, of which only this counts.
+/// A key-value pair of a range response, of which only the modification revision is decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct Row {
     #[prost(int64, tag = "3")]
     mod_revision: i64,
 }
 
-/// Likewise of a transaction's.
+/// A transaction response, of which only the field `succeeded` is decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct Succeeded {
     #[prost(bool, tag = "2")]
@@ -176,7 +177,7 @@ impl Case {
         self.clients.div_ceil(CLIENTS_PER_CONNECTION)
     }
 
-    /// One round against one server.
+    /// Runs one round of this case against one server.
     pub async fn run(&self, server: &Server, pace: Pace) -> Result<Sample> {
         // Every member has as many clients as the others.
         let connections = self.connections().next_multiple_of(match self.clients {
@@ -195,7 +196,7 @@ impl Case {
     }
 }
 
-/// Makes all keys.
+/// Creates all the keys that the cases use.
 pub async fn fill(server: &Server) -> Result<()> {
     let wires = server.wires(server.urls.len().max(2)).await?;
     let mut tasks = tokio::task::JoinSet::new();
@@ -220,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cycle_of_keys_meets_every_key() {
+    fn one_cycle_over_the_keys_visits_every_key() {
         let all: std::collections::BTreeSet<_> = (0..KEYS).map(key).collect();
         assert_eq!(all.len() as u64, KEYS);
     }

@@ -1,5 +1,5 @@
-//! Churn: many updates of few keys, history cut off again and again. What counts is the size of the data directory and
-//! the longest time in which no update was answered.
+//! The churn benchmark: many updates of few keys, with repeated compactions. It measures the size of the data directory and the longest
+//! time in which no update was acknowledged.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,17 +15,17 @@ use super::server::Server;
 use crate::etcd_client::Client;
 
 const CLIENTS: u64 = 100;
-/// Directory sizes are looked at this often.
+/// The interval at which the size of the data directory is sampled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A directory has come to rest when it has not become smaller for so long.
+/// The data directory's size counts as settled when it has not shrunk for this long.
 const REST: Duration = Duration::from_secs(5);
 
-/// What churn left.
+/// The results of the churn benchmark.
 #[derive(Debug, Default)]
 pub struct Churn {
     pub updates: u64,
     pub elapsed: Duration,
-    /// Longest time without any answer.
+    /// The longest time in which no update got a response.
     pub stall: Duration,
     /// Slowest single update.
     pub slowest: Duration,
@@ -33,14 +33,14 @@ pub struct Churn {
     pub live: u64,
     /// Bytes of keys and values since the last compaction, just before the next: the most history that was kept.
     pub history: u64,
-    /// Largest directory, bytes.
+    /// The peak size of the data directory, in bytes.
     pub largest: u64,
-    /// Directory at the end, after the last compaction, once it has come to rest.
+    /// The final size of the data directory in bytes, once it has settled after the last compaction.
     pub last: u64,
     pub compactions: u64,
 }
 
-/// What the clients of a run share.
+/// The progress of a churn run, shared by its clients.
 struct Progress {
     next: Cell<u64>,
     answered: Cell<u64>,
@@ -106,7 +106,7 @@ pub async fn run(server: &Server, updates: u64, compact_every: Duration) -> Resu
     Ok(found)
 }
 
-/// Waits until the server has given back the space of what was removed; the directory's size then.
+/// Waits until the server has reclaimed the space of removed data, and returns the size of the data directory.
 async fn come_to_rest(server: &Server) -> u64 {
     let mut smallest = server.disk();
     let mut since = Instant::now();

@@ -1,29 +1,30 @@
-//! The header blocks of the load's calls, as small as any client's: what was sent once is named by its number in the
-//! table that both sides keep (RFC 7541).
+//! Encodes the load generator's request headers with HPACK (RFC 7541), as compactly as any client: a header that was sent before is
+//! replaced by its index in the dynamic table.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The first number that is not one of the standard's own table.
+/// The first index of HPACK's dynamic table, which follows the static table.
 const OWN_TABLE: usize = 62;
-/// In the standard's table: `:method: POST` and `:scheme: http`.
+/// The encoded static table indexes of `:method: POST` and `:scheme: http`.
 const POST: u8 = 0x83;
 const HTTP: u8 = 0x86;
-/// A header that is to be remembered, with the number of its name, or 0 before a name of its own.
+/// The prefix of a literal header that is added to the dynamic table. It is combined with the index of the header's name, or with 0 if a
+/// literal name follows.
 const INCREMENTAL_INDEXING: u8 = 0x40;
 const AUTHORITY: u8 = 1;
 const PATH: u8 = 4;
 const CONTENT_TYPE: u8 = 31;
-/// A header that stands in a table.
+/// The prefix of a header that is encoded as its index in a table.
 const INDEXED: u8 = 0x80;
 
-/// What one connection has sent.
+/// The HPACK encoder state of one connection: the headers that it has sent.
 pub struct Headers {
     address: String,
-    /// In the order in which they were sent; the newest has the smallest number.
+    /// The methods whose path header was sent, in the order of sending. The newest header has the smallest table index.
     methods: Vec<(&'static str, usize)>,
-    /// Those that are the same for all calls.
+    /// The positions of the headers that are the same for all calls, once they were sent.
     others: Option<[usize; 3]>,
-    /// Headers sent in all.
+    /// The total number of headers that were added to the dynamic table.
     sent: usize,
 }
 
@@ -37,7 +38,7 @@ impl Headers {
         }
     }
 
-    /// The block of a call.
+    /// Encodes the header block for a call of `method`.
     pub fn block(&mut self, method: &'static str) -> Bytes {
         // Names that begin with a colon come first.
         let mut out = BytesMut::from(&[POST, HTTP][..]);
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sent_once_is_named_by_its_number() {
+    fn repeated_headers_are_encoded_as_table_indexes() {
         let mut headers = Headers::new("h:1");
         let first = headers.block("KV/Put");
         let expect = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x03h:1\x5f\x10application/grpc\x40\x02te\x08trailers";

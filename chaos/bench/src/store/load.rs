@@ -13,19 +13,19 @@ use super::server::Server;
 use super::wire::Wire;
 use crate::cpu;
 
-/// What one round measured.
+/// The measurements of one round.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// Operations, or whatever the case counts.
     pub count: u64,
     pub elapsed: Duration,
-    /// Of the server's processes; none if they run elsewhere.
+    /// The CPU time of the server's processes, or `None` if they run on another machine.
     pub cpu: Option<Duration>,
-    /// Microseconds.
+    /// The latencies of the operations, in microseconds.
     pub latency: Histogram<u64>,
 }
 
-/// Counts what a round does; shared by its clients, all on one thread.
+/// The latency histogram of a round, shared by its clients, which all run on one thread.
 #[derive(Clone)]
 pub struct Tally(Rc<RefCell<Histogram<u64>>>);
 
@@ -55,7 +55,7 @@ fn empty() -> Histogram<u64> {
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     pub duration: Duration,
-    /// Requests per second of all clients together; none: as fast as the responses come.
+    /// The requests per second of all clients together. With `None`, each client sends its next request as soon as it has a response.
     pub rate: Option<f64>,
 }
 

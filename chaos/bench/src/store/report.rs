@@ -1,4 +1,4 @@
-//! Medians of the rounds, as a table that a document can take in as it is.
+//! Prints the medians of the rounds as a table that can be pasted into the docs unchanged.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use super::load::Sample;
 /// The medians of one case at one server.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Summary {
-    /// Per second.
+    /// The throughput, per second.
     pub rate: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// Of the server, for one operation.
+    /// The server's CPU time per operation, in microseconds.
     pub cpu_micros: Option<f64>,
 }
 
 impl Summary {
-    /// Medians over rounds; the rounds are not empty.
+    /// Computes the medians over `rounds`, which must not be empty.
     pub fn of(rounds: &[Sample]) -> Self {
         let percentile = |q: f64| {
             median(
@@ -110,11 +110,11 @@ pub fn print_cases(results: &[(String, Vec<(String, Summary)>)]) {
     println!("{table}");
 }
 
-/// One moment of a server's processes.
+/// The resource usage of a server's processes at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Footprint {
     pub resident_bytes: u64,
-    /// Share of one core.
+    /// The CPU usage, as a fraction of one core.
     pub cpu: f64,
 }
 

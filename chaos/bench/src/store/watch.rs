@@ -18,7 +18,7 @@ use crate::cpu;
 use crate::etcd_client::{Client, Stream};
 
 const WATCHERS: usize = 100;
-/// How long the last events may be under way.
+/// How long to wait for the last events to reach the watchers.
 const DRAIN_LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
 
 struct Seen {

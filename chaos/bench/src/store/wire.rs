@@ -1,8 +1,8 @@
-//! The load's own HTTP/2: one connection, unary gRPC calls, and nothing else.
+//! A minimal HTTP/2 client for the load generator: one connection and unary gRPC calls only.
 //!
-//! Client and servers share the machine's cores. What the load costs is taken from the servers under test, and flatters
-//! whoever costs much; so a call is some bytes behind others, and its response is counted, not decoded. Field numbers and
-//! flags are those of RFC 9113 and RFC 7541. Only plain HTTP, one thread.
+//! The client and the servers share the machine's cores. CPU time that the client uses is taken from the servers under test, which makes an
+//! expensive server look better. So a call only appends a few bytes to a buffer, and its response is counted, not decoded. Field numbers
+//! and flags are those of RFC 9113 and RFC 7541. The client is single-threaded and does not support TLS.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -23,9 +23,9 @@ use super::hpack::Headers;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
 const MESSAGE_HEADER: usize = 5;
-/// What servers may send before they are told to go on: per stream it is never used up, per connection it is renewed.
+/// The receive window that servers are granted. A stream never exhausts it, and the connection's window is renewed.
 const WINDOW: u32 = 16 << 20;
-/// Sent without asking; also how large one frame may be.
+/// HTTP/2's initial flow control window: the bytes that may be sent before any window update.
 const FIRST_WINDOW: i64 = 65_535;
 const FRAME_BYTES: usize = 16_384;
 const READ_BYTES: usize = 256 * 1024;
@@ -57,15 +57,15 @@ struct State {
     headers: Headers,
     next_stream: u32,
     calls: HashMap<u32, Call>,
-    /// To be written.
+    /// Bytes that wait to be written to the socket.
     out: BytesMut,
-    /// Requests that the server has no room for yet.
+    /// Requests that wait for room in the server's flow control window.
     held: VecDeque<Bytes>,
-    /// Bytes of messages that the server takes before it renews the window.
+    /// The bytes that remain in the server's flow control window.
     room: i64,
-    /// Bytes of responses since the window was last renewed.
+    /// The response bytes received since the last window update.
     taken: u32,
-    /// Of the task that writes.
+    /// The waker of the task that writes to the socket.
     writer: Option<Waker>,
     /// Why the connection has ended.
     ended: Option<String>,
@@ -79,10 +79,11 @@ struct Call {
 }
 
 impl Wire {
-    /// Connects to `HOST:PORT`. To be called within a local set.
+    /// Connects to `HOST:PORT`. Must be called within a `LocalSet`.
     ///
     /// # Errors
-    /// Nobody listens there.
+    ///
+    /// Fails if nothing listens at the address.
     pub async fn connect(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -111,10 +112,11 @@ impl Wire {
         Ok(Self(state))
     }
 
-    /// Calls a unary method, e.g. `KV/Put`; the bytes of the response's message.
+    /// Calls a unary method, such as `KV/Put`, and returns the encoded response message.
     ///
     /// # Errors
-    /// The server refused, or the connection broke. What the server said is not kept.
+    ///
+    /// Fails if the server rejects the call or the connection breaks. The server's error message is not kept.
     pub async fn call(&self, method: &'static str, request: &impl Message) -> Result<Bytes> {
         let stream = self.0.borrow_mut().begin(method, request)?;
         let mut call = poll_fn(|cx| {
@@ -227,7 +229,7 @@ impl State {
         }
     }
 
-    /// Takes the frames that have arrived in whole.
+    /// Processes the complete frames in the read buffer, and removes them from it.
     fn take_frames(&mut self, read: &mut BytesMut) -> Result<()> {
         while let Some(len) = read.first_chunk::<3>() {
             let len = u32::from_be_bytes([0, len[0], len[1], len[2]]) as usize;
@@ -281,7 +283,7 @@ impl State {
     }
 }
 
-/// Reads and writes until the connection breaks; why.
+/// Reads from and writes to the socket until the connection breaks, and returns the cause.
 async fn serve(mut stream: TcpStream, state: &RefCell<State>) -> anyhow::Error {
     let mut read = BytesMut::with_capacity(READ_BYTES);
     let mut writing = BytesMut::new();

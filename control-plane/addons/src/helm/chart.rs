@@ -1,4 +1,4 @@
-//! What one HelmChart needs: nothing, an adoption, an installation, an upgrade or an uninstallation.
+//! Reconciles one HelmChart: it does nothing, or adopts, installs, upgrades or uninstalls the release.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::problems::abridged;
 const FINALIZER: &str = "xebec.io/helm-uninstall";
 /// The annotation that holds a [`Record`].
 const RECORD: &str = "xebec.io/helm-release";
-/// By these two annotations, several controllers share the HelmCharts of a cluster.
+/// One of the two annotations through which several controllers divide the HelmCharts of a cluster among themselves.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
 const MANAGER: &str = "xebec";
@@ -39,7 +39,7 @@ const JOB_FIELDS: [&str; 4] = [
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 
-/// What has been done for a HelmChart. It is not stored with the release, whose namespace may be a tenant's.
+/// The controller's record of what it has done for a HelmChart. It is not stored with the release, whose namespace may be a tenant's.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -49,7 +49,7 @@ struct Record {
     created: bool,
     /// The digest of the inputs that are in effect. It is empty from the start of an upgrade until its success.
     digest: String,
-    /// The release's records were checked, and only administrators could write them since.
+    /// Whether the release's records were checked, and have been writable only by administrators since then.
     verified: bool,
 }
 
@@ -61,14 +61,14 @@ impl Record {
 }
 
 struct Failure {
-    /// Identifies the versions of the two objects; an edit of either ends the back-off.
+    /// Identifies the versions of the HelmChart and its HelmChartConfig. An edit of either ends the backoff.
     version: String,
     delay: Duration,
     retry_at: Instant,
     summary: String,
 }
 
-/// The controller of one term of leadership.
+/// The HelmChart controller's state for one leadership term.
 pub struct Charts<'a> {
     helm: &'a HelmConfig,
     client: Client,
@@ -116,7 +116,7 @@ impl<'a> Charts<'a> {
         }
     }
 
-    /// Returns when to try again.
+    /// Reconciles one HelmChart, and returns the delay after which to retry, if a retry is needed.
     pub async fn sync(&self, key: &Key) -> Option<Duration> {
         let paths = super::crds::PLURALS.map(|plural| path(plural, &key.0, &key.1));
         let Ok((mut chart, config)) =
@@ -199,7 +199,8 @@ impl<'a> Charts<'a> {
         Ok(())
     }
 
-    /// Helm runs on a master, with its files and its network, so no smaller role would confine a chart.
+    /// Returns whether the HelmChart is in the trusted namespace or its user has all permissions. Helm runs on a master, with that master's
+    /// files and network, so no smaller role would confine a chart.
     async fn is_permitted(&self, chart: &Value) -> Result<bool, Status> {
         if chart.namespace() == TRUSTED_NAMESPACE {
             return Ok(true);
@@ -395,7 +396,7 @@ impl<'a> Charts<'a> {
         self.patch(chart, "", json!({"metadata": metadata})).await
     }
 
-    /// Returns whether the status has changed.
+    /// Sets the HelmChart's status, and returns whether it has changed.
     async fn set_status(
         &self,
         chart: &mut Value,
@@ -467,7 +468,8 @@ fn other_finalizers(chart: &Value) -> Value {
         .collect()
 }
 
-/// The name is that of the service account which k3s binds to cluster-admin, so an imported HelmChart keeps its permissions.
+/// Returns the user that Helm impersonates for a HelmChart. Its name is that of the service account which k3s binds to cluster-admin, so an
+/// imported HelmChart keeps its permissions.
 fn user(chart: &Value) -> User {
     let namespace = chart.namespace();
     let mut groups = vec![
@@ -481,12 +483,12 @@ fn user(chart: &Value) -> User {
     }
 }
 
-/// A field in which the HelmChartConfig overrides the HelmChart.
+/// Returns a field's value from the HelmChartConfig if it is set there, and otherwise from the HelmChart.
 fn setting<'a>(chart: &'a Value, config: &'a Value, field: &str) -> &'a Value {
     config["spec"].get(field).unwrap_or(&chart["spec"][field])
 }
 
-/// Only Helm 4 has these flags, and it refuses `--force-conflicts` without server-side apply.
+/// Returns the flags for server-side apply. Only Helm 4 has them, and it rejects `--force-conflicts` without server-side apply.
 fn apply_flags(
     chart: &Value,
     config: &Value,

@@ -12,7 +12,7 @@ const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CONDITIONS: &str =
     "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
 
-/// Creates those that are missing. One that came from k3s only gains `observedGeneration`, unless it is too old to hold conditions.
+/// Creates the missing CRDs. A CRD that came from k3s only gains `observedGeneration`, unless it is too old to hold conditions.
 pub async fn ensure(client: &Client) -> Result<(), Status> {
     let api = Api::new(client.clone());
     for (plural, wanted) in PLURALS.into_iter().zip([chart(), config()]) {
@@ -30,7 +30,8 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns whether the field was missing. Without it, `kubectl wait` accepts the conditions from before an edit.
+/// Adds `observedGeneration` to the CRD's schema of conditions, and returns whether it was missing. Without the field, `kubectl wait`
+/// accepts the conditions from before an edit.
 fn add_observed_generation(crd: &mut Value) -> bool {
     crd.pointer_mut(&format!("{CONDITIONS}/items/properties"))
         .and_then(Value::as_object_mut)
@@ -41,7 +42,7 @@ fn add_observed_generation(crd: &mut Value) -> bool {
         })
 }
 
-/// Each row has the names of several fields, and their schema.
+/// Builds the schema of an object. Each row has the names of several fields, and the schema that they share.
 fn object(rows: &[(&str, Value)]) -> Value {
     let fields = rows.iter().flat_map(|(names, schema)| {
         names
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_conditions_that_lack_the_generation_are_changed() {
+    fn observed_generation_is_added_only_to_crds_whose_conditions_lack_it() {
         let mut imported = chart();
         *imported.pointer_mut(CONDITIONS).unwrap() = array(object(&[("type", typed("string"))]));
         assert!(add_observed_generation(&mut imported));

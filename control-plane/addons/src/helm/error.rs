@@ -60,7 +60,8 @@ impl From<Status> for ChartError {
 }
 
 impl ChartError {
-    /// The text for Events and health checks, which go into bug reports. Helm and webhooks may quote a chart's values.
+    /// Returns the error text for Events and health checks, which go into bug reports. It leaves out the messages of Helm and webhooks,
+    /// which may quote a chart's values.
     pub fn summary(&self) -> String {
         match self {
             Self::Helm(_) => "helm failed; the condition Failed has its message".into(),

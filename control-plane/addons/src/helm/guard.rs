@@ -24,19 +24,20 @@ const BINDINGS: Kind = (
     "validatingadmissionpolicybindings",
 );
 const POLICY: &str = "xebec-helm-releases";
-/// Whoever can write the Secrets of `kube-system` controls its HelmCharts anyway.
+/// A CEL expression that tests whether the user may write the Secrets of `kube-system`. Such a user controls that namespace's HelmCharts
+/// anyway.
 const IS_ADMINISTRATOR: &str = "authorizer.group('').resource('secrets').namespace('kube-system')\
                                 .check(request.operation.lowerAscii()).allowed()";
 /// The time for all masters to learn of a new binding, and for the writes that they have admitted before to end.
 const PROPAGATION: Duration = Duration::from_secs(1);
 
-/// The binding for the release of one HelmChart.
+/// The admission policy binding that protects the release records of one HelmChart.
 pub struct Guard<'a> {
     client: &'a Client,
     api: &'a Api,
     release: &'a Release,
     name: String,
-    /// The users of a HelmChart's own namespace are trusted.
+    /// Whether the release needs the binding. It does not in the HelmChart's own namespace, whose users are trusted.
     is_needed: bool,
 }
 
@@ -83,7 +84,7 @@ impl<'a> Guard<'a> {
         Ok(had_policy && had_binding)
     }
 
-    /// Returns whether the object existed, and `field` of its spec had the wanted content.
+    /// Creates or corrects an object. Returns whether it already existed with the desired content in `field` of its spec.
     async fn put(&self, kind: Kind, name: &str, spec: Value, field: &str) -> Result<bool, Status> {
         let (collection, path) = (collection(kind), format!("{}/{name}", collection(kind)));
         let live = self.api.get_json(&path).await?;
@@ -103,7 +104,8 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// Checks the records that are older than the binding: those that an upgrade starts from may name no foreign object.
+    /// Checks the release records that predate the binding. The records that an upgrade starts from must not name an object that is foreign
+    /// to the release.
     pub async fn verify_records(&self) -> Result<(), ChartError> {
         if !self.is_needed {
             return Ok(());
@@ -139,7 +141,8 @@ impl<'a> Guard<'a> {
         Ok(())
     }
 
-    /// Helm annotates each object of a release, and the namespace's users can do that only inside of it.
+    /// Returns whether Helm may delete the object: it is in the release's namespace, or has Helm's annotations for this release. The
+    /// namespace's users can set those annotations only inside the namespace.
     fn may_delete(&self, live: &Value) -> bool {
         let Release {
             name, namespace, ..
@@ -154,7 +157,7 @@ fn binding_name(namespace: &str, chart: &str) -> String {
     format!("{POLICY}-{}", digest(&format!("{namespace}/{chart}")))
 }
 
-/// Gives the release of a HelmChart that is gone or unmanaged back to the users of its namespace.
+/// Deletes the binding of a HelmChart that is gone or unmanaged, so that the namespace's users can write the release's records again.
 pub async fn remove(api: &Api, (namespace, chart): &Key) -> Result<(), Status> {
     delete_binding(api, &binding_name(namespace, chart)).await
 }

@@ -1,4 +1,4 @@
-//! From a HelmChart, its HelmChartConfig and their Secrets to the arguments and files of `helm install` or `helm upgrade`.
+//! Builds the arguments and files of `helm install` or `helm upgrade` from a HelmChart, its HelmChartConfig and their Secrets.
 //!
 //! A user's text is only ever the content of a file, the value in `--flag=VALUE`, or an argument after `--`.
 
@@ -14,7 +14,7 @@ use super::error::ChartError::{self, Invalid, Missing, TooLarge};
 use crate::manifest::digest;
 use crate::objects::Api;
 
-/// k3s serves the folder `server/static` there.
+/// The URL prefix under which k3s serves the folder `server/static`.
 const STATIC_URL: &str = "https://%{KUBERNETES_API}%/static/";
 const STABLE_REPOSITORY: &str = "https://charts.helm.sh/stable";
 pub const REGISTRY_CONFIG: &str = "registry.json";
@@ -89,7 +89,7 @@ impl Source {
     }
 }
 
-/// All that one run of Helm is given.
+/// The arguments and files for one run of Helm.
 #[derive(Default)]
 pub struct Inputs {
     /// The names and contents of the files in Helm's working directory.
@@ -100,12 +100,12 @@ pub struct Inputs {
     pub repository_flags: Vec<String>,
     /// The repository's password, which Helm reads from its standard input.
     pub password: Vec<u8>,
-    /// The digests of all whose change upgrades the release. Credentials are not among them.
+    /// The digests of all inputs whose change triggers an upgrade of the release. Credentials are not included.
     digests: Vec<String>,
 }
 
 impl Inputs {
-    /// `config` is null if there is no HelmChartConfig.
+    /// Collects Helm's inputs for a HelmChart. `config` is null if there is no HelmChartConfig.
     pub async fn gather(api: &Api, chart: &Value, config: &Value) -> Result<Self, ChartError> {
         let (spec, namespace) = (&chart["spec"], chart.namespace());
         if spec.text(&["helmVersion"]) == "v2" {
@@ -148,7 +148,8 @@ impl Inputs {
         Ok(inputs)
     }
 
-    /// It is stored, so a later version must compute the same: another digest upgrades every release.
+    /// Returns the digest of the inputs. It is stored, so later versions must compute the same value: a different digest upgrades every
+    /// release.
     pub fn digest(&self) -> String {
         digest(&self.digests.concat())
     }
@@ -242,7 +243,7 @@ impl Inputs {
     }
 }
 
-/// Null if it does not exist.
+/// Reads an object, and returns null if it does not exist.
 async fn get(api: &Api, namespace: &str, resource: &str, name: &str) -> Result<Value, ChartError> {
     if name.is_empty() {
         return Ok(Value::Null);
@@ -251,7 +252,7 @@ async fn get(api: &Api, namespace: &str, resource: &str, name: &str) -> Result<V
     Ok(api.get_json(&path).await?)
 }
 
-/// Null if the field is not set.
+/// Reads the object that `field` of the spec refers to, and returns null if the field is not set.
 async fn referenced(
     api: &Api,
     namespace: &str,
@@ -270,7 +271,8 @@ fn data(secret: &Value, key: &str) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(secret["data"][key].as_str()?).ok()
 }
 
-/// As in k3s, a string stays a string unless it is `true`, `false` or `null`, and its commas do not separate settings.
+/// Converts `spec.set` to Helm's flags. As in k3s, a string stays a string unless it is `true`, `false` or `null`, and its commas do not
+/// separate settings.
 fn set_flags(spec: &Value) -> Vec<String> {
     let mut settings = Vec::from_iter(spec.map(&["set"]).into_iter().flatten());
     settings.sort_by_key(|(key, _)| *key);
@@ -294,7 +296,7 @@ fn set_flags(spec: &Value) -> Vec<String> {
     flags.collect()
 }
 
-/// The time for each hook of the chart.
+/// Returns the timeout for each hook of the chart.
 pub fn timeout(chart: &Value) -> Result<Duration, ChartError> {
     let text = chart.text(&["spec", "timeout"]);
     if text.is_empty() {
@@ -314,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_chart_names_a_file_of_the_master_or_a_flag() {
+    fn chart_source_cannot_name_a_local_file_or_a_flag() {
         for path in ["/etc/chart", "../tls", "a/../../tls", "./a", ""] {
             for spec in [
                 json!({"chart": path}),
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_keep_their_types_and_commas() {
+    fn set_flags_preserve_value_types_and_commas() {
         let spec = json!({"set": {"d": r"a,b\,c\\,d", "a": 1, "b": "1", "c": "True"}});
         let expected = [
             "--set=a=1",

@@ -20,9 +20,9 @@ pub const NAME: &str = "helm";
 const MAX_MEMORY_BYTES: u64 = 2 << 30;
 /// The size of the largest file that Helm may download.
 const MAX_FILE_BYTES: u64 = 256 << 20;
-/// So much of the end of Helm's error output is kept.
+/// The number of bytes that are kept from the end of Helm's error output.
 const MAX_MESSAGE_BYTES: usize = 2000;
-/// The time for downloads and requests, besides that for the hooks before and after.
+/// The time that Helm gets for downloads and requests, in addition to the timeouts of the hooks before and after its writes.
 const EXTRA_TIME: Duration = Duration::from_secs(120);
 const INHERITED: [&str; 7] = [
     "PATH",
@@ -39,7 +39,8 @@ pub fn remove_leftovers(config: &HelmConfig) {
     let _ = std::fs::remove_dir_all(config.directory.join(NAME));
 }
 
-/// Only an installation runs a chart's install hooks, and only an upgrade deletes what the chart no longer renders.
+/// The Helm operation to run. Only an installation runs a chart's install hooks, and only an upgrade deletes what the chart no longer
+/// renders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Install,

@@ -17,9 +17,10 @@ use crate::manifest::{self, MAX_BYTES};
 use crate::objects::{Api, ObjectId};
 use crate::prune::Pruner;
 
-/// With the value `keep`, Helm does not delete an object. An upgrade reads it from the object, `helm uninstall` from the manifest.
+/// The annotation whose value `keep` stops Helm from deleting an object. An upgrade reads it from the live object, and `helm uninstall`
+/// from the manifest.
 pub const RESOURCE_POLICY: &str = "helm.sh/resource-policy";
-/// Helm keeps ten revisions by default, and any number on request.
+/// The maximum number of revisions that are read for one release. Helm keeps ten by default, and any number on request.
 const MAX_REVISIONS: usize = 1000;
 const PAGE: usize = 10;
 
@@ -90,7 +91,7 @@ impl Release {
         Ok(newest)
     }
 
-    /// Shows `visit` the revisions whose labels match, in no particular order.
+    /// Calls `visit` for each revision whose labels match the selector, in no particular order.
     pub async fn visit(
         &self,
         api: &Api,
@@ -143,7 +144,7 @@ impl Release {
     }
 }
 
-/// The values that Go's decoder, which ignores the case of keys, may take for a field.
+/// Returns every value that Go's JSON decoder, which ignores the case of keys, could read as the field `name`.
 fn fields<'a>(content: &'a Value, name: &'a str) -> impl Iterator<Item = &'a Value> {
     let all = content.as_object().into_iter().flatten();
     all.filter(move |(key, _)| key.to_uppercase() == name.to_uppercase())
@@ -201,7 +202,8 @@ impl Revision {
         decode().ok_or_else(|| self.damaged())
     }
 
-    /// Helm refuses to upgrade a release whose last operation never ended, and has no command that ends it.
+    /// Marks an interrupted revision as failed. Helm refuses to upgrade a release whose last operation never ended, and has no command that
+    /// ends it.
     pub async fn mark_failed(&self, client: &Client) -> Result<(), ChartError> {
         let (mut content, mut compressed) = (self.content()?, Vec::new());
         content.set(&["info", "status"], "failed");
@@ -239,14 +241,14 @@ impl Revision {
         Ok(with_id.collect())
     }
 
-    /// The number by which Helm orders the revisions. It does not look at the label.
+    /// Returns the revision number in the stored release, by which Helm orders revisions. Helm ignores the label.
     pub fn stored_number(&self) -> Result<Option<i64>, ChartError> {
         Ok(fields(&self.content()?, "version")
             .filter_map(Value::as_i64)
             .max())
     }
 
-    /// The objects that exist, whose deletion may lose data, and that the chart itself does not protect.
+    /// Returns the revision's existing objects whose deletion may lose data and that the chart itself does not protect.
     pub async fn data_objects(&self, client: &Client) -> Result<Vec<DataObject>, ChartError> {
         let (mut api, mut found) = (Api::new(client.clone()), Vec::new());
         let mut pruner = Pruner::new(&mut api);

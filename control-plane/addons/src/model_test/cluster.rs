@@ -26,7 +26,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The API server on a snapshot; the add-ons do not run yet.
+    /// Starts the API server from a snapshot, without the add-on controllers.
     pub async fn restore(directory: &Path, snapshot: Txn) -> Self {
         let certificates = PkiConfig {
             node_name: "master".into(),
@@ -125,7 +125,7 @@ impl Cluster {
         self.server.shutdown().await;
     }
 
-    /// The path is below `/api/v1/namespaces`.
+    /// Sends a request to `path`, which is relative to `/api/v1/namespaces`.
     pub async fn call(&self, verb: Verb, path: &str, body: Value) -> Value {
         let user = User {
             name: "admin".into(),

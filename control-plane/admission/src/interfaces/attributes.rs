@@ -25,7 +25,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// As admission reviews write it.
+    /// Returns the operation's name as it appears in an AdmissionReview.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
@@ -36,7 +36,7 @@ impl Operation {
     }
 }
 
-/// What an object is.
+/// The group, version and kind of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GroupVersionKind {
     pub group: Text,
@@ -45,7 +45,7 @@ pub struct GroupVersionKind {
 }
 
 impl GroupVersionKind {
-    /// `v1`, `apps/v1`.
+    /// Returns the `apiVersion` string, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         group_version(&self.group, &self.version)
     }
@@ -58,21 +58,21 @@ pub struct Attributes {
     /// The verb that the request was authorized with. It tells a `patch` from an `update`.
     pub verb: &'static str,
     pub group: String,
-    /// The request's version. `object` and `old` are of it.
+    /// The API version of the request. `object` and `old` are in this version.
     pub version: String,
-    /// Plural.
+    /// The plural resource name.
     pub resource: String,
     pub subresource: String,
-    /// What the request's body is: the resource's kind, or that of a subresource with a body of its own (`Scale`, `Binding`).
+    /// The kind of the request body: the resource's kind, or that of a subresource with its own body (`Scale`, `Binding`).
     pub kind: GroupVersionKind,
-    /// Empty for cluster-scoped kinds; a namespace is in itself.
+    /// The object's namespace. It is empty for cluster-scoped kinds, except that a Namespace has its own name here.
     pub namespace: String,
-    /// May be empty on create with `generateName`.
+    /// The object's name, which may be empty on a create with `generateName`.
     pub name: String,
-    /// The new object; none on delete. While plugins `admit` it is what the client sent; while they `validate`, what will be
-    /// stored.
+    /// The new object, or `None` on delete. During `admit` it is the object that the client sent, and during `validate` the object that
+    /// will be stored.
     pub object: Option<Value>,
-    /// The object before; none on create.
+    /// The existing object, or `None` on create.
     pub old: Option<Arc<Value>>,
     pub user: Arc<UserInfo>,
     pub dry_run: bool,
@@ -86,7 +86,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Whether this is about a resource itself (or the subresource named with a slash: `pods/binding`).
+    /// Returns whether the write targets this resource. A subresource must be named with a slash, as in `pods/binding`.
     pub fn is(&self, group: &str, resource: &str) -> bool {
         // Asked some hundred times for each write: most calls need no look at the rest.
         resource.starts_with(&self.resource)

@@ -1,6 +1,6 @@
-//! What a client asked of an operation beside the object: `CreateOptions`, `UpdateOptions`, `DeleteOptions`.
+//! The options of an operation: `CreateOptions`, `UpdateOptions` or `DeleteOptions`.
 //!
-//! Few writes are looked at by somebody who reads them: the document is made when it is asked for.
+//! Few writes reach a plugin that reads the options, so their JSON is built only on demand.
 
 use serde_json::{Value, json};
 
@@ -9,14 +9,14 @@ const API_VERSION: &str = "meta.k8s.io/v1";
 /// The options of one operation.
 #[derive(Clone, Debug, Default)]
 pub enum OperationOptions {
-    /// Streams have none.
+    /// A connect operation, which has no options.
     #[default]
     None,
     Write(WriteOptions),
     Delete(Box<DeleteOptions>),
 }
 
-/// What a delete was asked to do: the body, or the query where there is none.
+/// The options of a delete, taken from the request body, or from the query if there is no body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
     pub grace_period_seconds: Option<i64>,
@@ -27,7 +27,7 @@ pub struct DeleteOptions {
     pub dry_run: bool,
 }
 
-/// The options of a create or an update. A patch is either.
+/// The options of a create or an update. A patch counts as one of the two.
 #[derive(Clone, Debug)]
 pub struct WriteOptions {
     kind: &'static str,
@@ -59,7 +59,7 @@ impl OperationOptions {
         })
     }
 
-    /// The document, as admission reviews carry it; null for none.
+    /// Returns the options as JSON for an AdmissionReview, or null if there are none.
     pub fn to_json(&self) -> Value {
         match self {
             Self::None => Value::Null,
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_upstreams_documents() {
+    fn operation_options_serialize_as_upstream_does() {
         assert_eq!(
             OperationOptions::create("kubectl", "Strict", true).to_json(),
             json!({

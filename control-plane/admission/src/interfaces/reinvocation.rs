@@ -16,12 +16,12 @@ pub struct ReinvocationContext {
     plugins: BTreeMap<&'static str, Calls>,
 }
 
-/// Those that one plugin calls and that want to be asked again.
+/// The reinvocation state of one plugin's webhooks or policies that ask to be reinvoked.
 #[derive(Debug, Default)]
 struct Calls {
-    /// Called since the object was last changed by one of them.
+    /// The webhooks or policies that were called since the object last changed.
     called: HashSet<String>,
-    /// To be called in the second round.
+    /// The webhooks or policies to call again in the second round.
     again: HashSet<String>,
     /// The object as the plugin left it.
     output: Option<Value>,
@@ -45,7 +45,7 @@ impl ReinvocationContext {
         begins
     }
 
-    /// A plugin begins with its calls: what others changed since its last one counts as a change.
+    /// Notes that a plugin starts its calls. If other plugins have changed the object since its last call, that counts as a change.
     pub fn enter(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if self.is_reinvocation && !calls.called.is_empty() && calls.output.as_ref() != object {
@@ -63,19 +63,19 @@ impl ReinvocationContext {
         !self.is_reinvocation || again()
     }
 
-    /// One that was called changed the object.
+    /// Notes that a webhook or policy of this plugin has changed the object.
     pub fn changed(&mut self, plugin: &'static str) {
         self.wanted = true;
         self.plugins.entry(plugin).or_default().changed();
     }
 
-    /// One that wants to be asked again was called; call it after [`ReinvocationContext::changed`].
+    /// Notes the call of a webhook or policy that asks to be reinvoked. Call this after [`ReinvocationContext::changed`].
     pub fn called(&mut self, plugin: &'static str, id: &str) {
         let calls = self.plugins.entry(plugin).or_default();
         calls.called.insert(id.to_owned());
     }
 
-    /// A plugin has made all its calls.
+    /// Notes that a plugin has made all its calls, and the object as it left it.
     pub fn leave(&mut self, plugin: &'static str, object: Option<&Value>) {
         let calls = self.plugins.entry(plugin).or_default();
         if !self.is_reinvocation && !calls.called.is_empty() {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn who_saw_an_older_object_is_asked_again() {
+    fn webhook_is_reinvoked_if_the_object_changed_after_its_call() {
         check(&["b"], json!(1), &["a"]);
         check(&["a"], json!(1), &[]);
         check(&["a", "b"], json!(1), &["a"]);

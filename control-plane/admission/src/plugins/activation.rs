@@ -1,5 +1,5 @@
-//! The CEL activation of a write: the objects in the version that was matched, the request, the namespace, and what the
-//! user may do. What no expression reads is not made.
+//! The CEL activation of a write: the objects in the matched version, the request, the namespace and the authorizer. Variables that no
+//! expression reads are not built.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel/activation.go`.
 
@@ -50,7 +50,7 @@ impl<'w> ActivationSource<'w> {
         }
     }
 
-    /// The same for expressions that may look at the write's namespace. Match conditions may not, as in Kubernetes.
+    /// Adds the write's namespace, for expressions that may read it. Match conditions may not, as in Kubernetes.
     pub fn within(self, namespace: Option<Arc<Value>>) -> Self {
         Self { namespace, ..self }
     }
@@ -60,12 +60,12 @@ impl<'w> ActivationSource<'w> {
         &self.object
     }
 
-    /// The same write with another object.
+    /// Replaces the new object that expressions see.
     pub fn set_object(&mut self, object: Value) {
         self.object = Cow::Owned(object);
     }
 
-    /// The variables that an expression may read, as far as it does.
+    /// Builds the CEL activation, with only the variables that `reads` names.
     pub fn activation<'v>(
         &'v self,
         reads: UsedVariables,
@@ -139,7 +139,7 @@ fn user(user: &UserInfo) -> Value {
     value
 }
 
-/// What expressions may know of a namespace.
+/// Returns the fields of a Namespace that CEL expressions may read.
 fn namespace_object(namespace: &Value) -> Value {
     const HIDDEN: [&str; 3] = ["managedFields", "ownerReferences", "selfLink"];
     let mut known = json!({});
@@ -154,7 +154,7 @@ fn namespace_object(namespace: &Value) -> Value {
     known
 }
 
-/// `authorizer.requestResource`.
+/// Returns the target of the CEL variable `authorizer.requestResource`.
 fn target(write: &Attributes) -> ResourceTarget {
     ResourceTarget {
         group: write.group.clone(),
@@ -166,7 +166,7 @@ fn target(write: &Attributes) -> ResourceTarget {
     }
 }
 
-/// Asks what the request's user may do, or a service account.
+/// Implements the CEL `authorizer`, which checks the permissions of the request's user or of a service account.
 struct CelAuthorizer<'w> {
     authorization: &'w Authorization,
     user: &'w UserInfo,

@@ -13,7 +13,8 @@ use crate::interfaces::{Admission, Attributes};
 
 pub(super) struct AlwaysPullImages;
 
-/// The pull policies that are not `Always`: the JSON pointer and the path of their object, and their field.
+/// Returns each pull policy in the pod that is not `Always`, as the JSON pointer and field path of its parent object and the name of its
+/// field.
 fn other_policies(pod: &Value) -> Vec<(String, String, &'static str)> {
     let places = CONTAINER_LISTS.map(|list| (list, "", "imagePullPolicy"));
     let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! LimitPodHardAntiAffinityTopology: no pod may keep others out of more than its own node.
+//! LimitPodHardAntiAffinityTopology: a pod's required anti-affinity may not have a wider topology than a single node.
 //!
 //! Upstream: `plugin/pkg/admission/antiaffinity`.
 

@@ -1,5 +1,5 @@
-//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: who may approve
-//! and sign for which signer, and that no certificate makes a superuser.
+//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: checks who may approve and sign for
+//! each signer, and that no certificate grants superuser access.
 //!
 //! Upstream: `plugin/pkg/admission/certificates`.
 
@@ -181,7 +181,7 @@ impl Admission for CertificateSubjectRestriction {
     }
 }
 
-/// Records the requester in a new CSR; clients cannot say so themselves. Upstream does it in the storage of the kind.
+/// Records the requesting user in a new CSR, which clients may not set themselves. Upstream does this in the kind's storage.
 pub(super) struct CertificateRequester;
 
 #[async_trait]

@@ -22,7 +22,7 @@ pub(super) struct DefaultStorageClass {
     pub(super) reader: Arc<dyn ObjectReader>,
 }
 
-/// The default among classes: the newest, then the first by name.
+/// Returns the name of the default class. If several classes are marked as default, the newest wins, and then the first by name.
 pub(super) fn newest(
     classes: Vec<Arc<Value>>,
     is_default: impl Fn(&Value) -> bool,

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::push;
 use crate::interfaces::{Admission, Attributes, Operation};
 
-/// How long pods that do not say it themselves stay on a lost node, seconds.
+/// How many seconds a pod without its own tolerations stays on a node that is not ready or unreachable.
 #[derive(Clone, Copy, Debug)]
 pub struct DefaultTolerations {
     pub not_ready_seconds: u32,

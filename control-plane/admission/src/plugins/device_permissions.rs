@@ -1,8 +1,8 @@
-//! Who may get administrators' access to devices, and who may say what a claim has got.
+//! Checks who may request admin access to devices, and who may write a ResourceClaim's status.
 //!
-//! Access that bypasses the users of a device is for namespaces with a label that only administrators set. The status of a claim
-//! has two writers: who binds claims, and the drivers, each for its own devices. Upstream has this in the storage of the kinds;
-//! here it is one row more.
+//! Admin access bypasses a device's users, so it is limited to namespaces with a label that only administrators set. A claim's status has
+//! two writers: the component that binds claims, and the drivers, each for its own devices. Upstream checks this in the storage of the
+//! kinds; here it is an additional admission plugin.
 //!
 //! Upstream: `pkg/registry/resource`.
 
@@ -67,7 +67,7 @@ impl Admission for DevicePermissions {
     }
 }
 
-/// The first field that asks for it, unless the claim has it already.
+/// Returns the path of the first field that requests admin access, unless the claim already has that access.
 fn asks_for_admin_access(object: &Value, old: Option<&Value>) -> Option<String> {
     let first = |list: &[Value], path: &[&str]| list.iter().position(|entry| entry.flag(path));
     if let Some(old) = old {
@@ -104,7 +104,7 @@ impl DevicePermissions {
         }))
     }
 
-    /// Asks whether one of these is allowed. Returns the reason if none is.
+    /// Returns the reason for the denial if the user is allowed none of the queries, and otherwise `None`.
     fn may_not<'q>(
         &self,
         user: &UserInfo,
@@ -200,7 +200,7 @@ fn query<'q>(
     }
 }
 
-/// Drivers of devices whose status came, went or changed.
+/// Returns the drivers of the devices whose status was added, removed or changed.
 fn changed_drivers<'o>(object: &'o Value, old: &'o Value) -> BTreeSet<&'o str> {
     let devices = |object: &'o Value| object.list(&["status", "devices"]);
     let (new, old) = (devices(object), devices(old));
@@ -212,7 +212,7 @@ fn changed_drivers<'o>(object: &'o Value, old: &'o Value) -> BTreeSet<&'o str> {
         .collect()
 }
 
-/// Whether a service account asks from the one node whose devices the claim has.
+/// Returns whether the user is a service account on the single node whose devices are allocated to the claim.
 fn is_on_node_of(user: &UserInfo, claim: &Value) -> bool {
     let terms = claim.list(&["status", "allocation", "nodeSelector", "nodeSelectorTerms"]);
     let [term] = terms else {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn administrators_say_where_devices_are_open() {
+    async fn admin_access_to_devices_requires_the_namespace_label() {
         let objects = Arc::new(Objects::default());
         let request = json!({"name": "a", "exactly": {"adminAccess": true}});
         let devices = json!({"devices": {"requests": [request]}});
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn binders_and_drivers_write_their_own_parts() {
+    async fn claim_binding_and_device_status_need_separate_permissions() {
         let objects = Arc::new(Objects::default());
         let status = |users: Value, devices: Value| json!({"status": {"allocation": {"devices": {}}, "reservedFor": users, "devices": devices}});
         let none = || json!([]);

@@ -83,7 +83,7 @@ impl LimitType {
 struct Buckets {
     limit: Limit,
     hasher: RandomState,
-    /// By the hash of their key, which may be long: the last use, and the tokens left then.
+    /// The token buckets, by the hash of their key, which may be long. Each has the time of its last use and the tokens left at that time.
     buckets: HashMap<u64, (Instant, f64)>,
 }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_refills_up_to_its_burst_and_few_are_kept() {
+    fn token_bucket_refills_up_to_its_burst_and_cache_size_limits_the_buckets() {
         let limit = serde_json::json!({"type": "User", "qps": 2, "burst": 3, "cacheSize": 2});
         let (mut buckets, start) = (
             Buckets::new(Limit::deserialize(limit).unwrap()),

@@ -1,24 +1,26 @@
-//! Writes that no webhook and no policy is asked about: those by which they are configured, and those without which the control
-//! plane could not go on to let anybody correct them.
+//! The writes that are exempt from webhooks and policies: those that configure them, and those that the control plane needs to keep running
+//! so that a bad configuration can be corrected.
 
 use crate::interfaces::Attributes;
 
 const CONFIGURATION: &str = "admissionregistration.k8s.io";
-/// The API server as its own client, with all permissions.
+/// The user name and group of the API server's loopback client, which has all permissions.
 const LOOPBACK_CLIENT: (&str, &str) = ("system:apiserver", "system:masters");
-/// The Leases of scheduler and controllers.
+/// The names of the Leases of the scheduler and the controller manager.
 const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 pub(super) fn is_exempt(write: &Attributes) -> bool {
     write.group == CONFIGURATION || is_loopback_client(write) || is_heartbeat_lease(write)
 }
 
-/// What every cluster has from its start (namespaces, roles, the endpoints of `kubernetes`) is kept by the API server.
+/// Returns whether the write comes from the API server itself, which maintains every cluster's bootstrap objects (namespaces, roles, the
+/// endpoints of `kubernetes`).
 fn is_loopback_client(write: &Attributes) -> bool {
     write.user.name == LOOPBACK_CLIENT.0 && write.user.is_in_group(LOOPBACK_CLIENT.1)
 }
 
-/// Leases of nodes and components: a webhook that is down must not make nodes look so.
+/// Returns whether the write is to the Lease of a node or a control plane component. A webhook that is down must not make nodes appear to
+/// be down.
 fn is_heartbeat_lease(write: &Attributes) -> bool {
     write.is("coordination.k8s.io", "leases")
         && match write.namespace.as_str() {
@@ -55,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn the_control_plane_cannot_lock_itself_out() {
+    fn control_plane_writes_are_exempt_from_webhooks_and_policies() {
         const LEASES: &str = "coordination.k8s.io/leases";
         check("a", "admissionregistration.k8s.io/x", "/c", true);
         check("system:apiserver", "/configmaps", "a/c", true);

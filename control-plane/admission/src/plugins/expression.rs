@@ -11,7 +11,7 @@ use validation::{CompileError, CompiledExpression, ExpressionCompiler, ReturnTyp
 
 use super::aggregate;
 
-/// An expression as it was written, and what it became.
+/// The source text of a CEL expression, and the result of compiling it.
 pub(super) struct Expression {
     pub text: String,
     pub reads: UsedVariables,
@@ -35,8 +35,8 @@ impl Expression {
         }
     }
 
-    /// Evaluates the expression. The inner error is the expression's own, the outer one says that nothing is left to evaluate
-    /// others with.
+    /// Evaluates the expression. The inner error is the expression's own failure, and the outer error means that the cost budget is
+    /// exhausted.
     pub fn evaluate<'v>(
         &'v self,
         activation: &Activation<'v>,
@@ -59,7 +59,7 @@ impl Expression {
     }
 }
 
-/// `matchConditions`: all must hold for a webhook to be called, or a policy to be asked.
+/// The `matchConditions`, which must all hold for a webhook to be called or a policy to be evaluated.
 pub(super) struct Conditions {
     expressions: Vec<Expression>,
     pub reads: UsedVariables,
@@ -85,10 +85,11 @@ impl Conditions {
         self.expressions.is_empty()
     }
 
-    /// Whether all hold. One that is false decides, whatever is wrong with others.
+    /// Returns whether all conditions hold. One false condition gives false, even if others fail to evaluate.
     ///
     /// # Errors
-    /// Why that cannot be said.
+    ///
+    /// Fails if no condition is false and one cannot be evaluated.
     pub fn hold<'v>(&'v self, activation: &Activation<'v>) -> Result<bool, String> {
         let mut budget = Budget::new(LIMIT_OF_MATCH_CONDITIONS);
         let mut wrong = Vec::new();
@@ -107,7 +108,7 @@ impl Conditions {
     }
 }
 
-/// What any of several expressions reads.
+/// Returns the variables that any of the expressions reads.
 pub(super) fn reads_of<'e>(expressions: impl IntoIterator<Item = &'e Expression>) -> UsedVariables {
     let each = expressions.into_iter().map(|expression| expression.reads);
     each.fold(UsedVariables::default(), |all, one| all | one)

@@ -80,7 +80,7 @@ impl Configuration {
 }
 
 pub(super) struct ImagePolicyWebhook {
-    /// None only if the plugin is not enabled.
+    /// The plugin's configuration, which is `None` only if the plugin is not enabled.
     configuration: Option<Configuration>,
     cache: ResponseCache<Value>,
 }

@@ -1,6 +1,6 @@
-//! LimitRanger: a namespace's LimitRanges give containers what they do not ask for, and refuse what is out of bounds.
+//! LimitRanger: a namespace's LimitRanges set default requests and limits on containers, and reject values that are out of bounds.
 //!
-//! Ranges and containers multiply, so both what is added to a pod and the violations reported for it have a limit.
+//! The work grows with ranges times containers, so both the defaults added to a pod and the violations reported for it are limited.
 //!
 //! Upstream: `plugin/pkg/admission/limitranger`.
 
@@ -18,9 +18,9 @@ use crate::interfaces::{Admission, Attributes, Operation};
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 /// Bytes of names and amounts that the ranges may add to one pod; a pod that holds more could not be stored.
 const MAX_ADDED_BYTES: usize = 1024 * 1024;
-/// Violations that are reported for one object.
+/// The maximum number of violations that are reported for one object.
 const MAX_VIOLATIONS: usize = 500;
-/// Amounts above this are compared in whole units.
+/// The largest quantity that is compared in milli-units. Larger quantities are compared in whole units.
 const MAX_MILLI_VALUE: i64 = i64::MAX / 1000;
 
 pub(super) struct LimitRanger {
@@ -118,7 +118,7 @@ fn defaults(
     (limits, requests)
 }
 
-/// `budget` is what may still be added.
+/// Sets the LimitRange's defaults on the pod's containers. `budget` is the number of bytes that may still be added.
 fn set_defaults(pod: &mut Value, range: &Value, budget: &mut usize) -> Result<(), String> {
     let (limits, requests) = defaults(range);
     let mut said = Vec::new();
@@ -221,7 +221,7 @@ fn check_claim(limit: &Value, claim: &Value) -> Vec<String> {
 
 type Check = fn(&str, &str, Quantity, &ResourceList, &ResourceList) -> Option<String>;
 
-/// What a limit enforces, and how.
+/// Returns a limit's `min`, `max` and `maxLimitRequestRatio`, each with the function that checks it.
 fn bounds(limit: &Value) -> [(ResourceList, Check); 3] {
     let of = |field: &str| quantities(limit.get(field));
     [
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_and_containers_do_not_multiply_without_end() {
+    fn added_defaults_and_reported_violations_are_capped_for_huge_limit_ranges() {
         let amounts: Value = (0..8000)
             .map(|n| (format!("example.com/r{n}"), json!("1")))
             .collect::<serde_json::Map<_, _>>()

@@ -1,8 +1,8 @@
-//! Which writes a webhook or a policy is about: rules with scopes, selectors of objects and namespaces, and whether the same
-//! resource under another name or version counts (`matchPolicy`).
+//! Decides which writes match a webhook or a policy: rules with scopes, object and namespace selectors, and whether an equivalent resource
+//! under another name or version matches (`matchPolicy`).
 //!
-//! Shared by webhooks and policies. It decides from a write's attributes; what must be looked up besides is looked up once for
-//! all who ask ([`Lookups`]).
+//! Webhooks and policies share this module. It decides from a write's attributes, and looks up any other data only once per write
+//! ([`Lookups`]).
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/predicates`.
 
@@ -17,26 +17,26 @@ use crate::interfaces::{Attributes, Operation, ResourceMapping};
 pub(crate) use lookups::Lookups;
 use rule::Rule;
 
-/// What a webhook or a policy wants to see.
+/// The criteria that select the writes to which a webhook or a policy applies.
 #[derive(Clone, Debug)]
 pub(crate) struct MatchResources {
-    /// None at all: a webhook sees nothing, a policy everything.
+    /// The rules of which one must match. Without any rule, a webhook matches nothing and a policy matches everything.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
-    /// Whether a rule for one version is one for all versions.
+    /// Whether a rule for one version also matches equivalent resources in other versions.
     equivalents_count: bool,
     namespaces: Result<LabelSelector, SelectorError>,
     objects: Result<LabelSelector, SelectorError>,
 }
 
 impl MatchResources {
-    /// Of a webhook, which has `rules` beside its selectors.
+    /// Reads the criteria of a webhook, which has `rules` beside its selectors.
     pub fn of_webhook(webhook: &Value) -> Self {
         let rules = Some(Rule::all(webhook.list(&["rules"])));
         Self::new(webhook, rules, Vec::new())
     }
 
-    /// Of a policy's `matchConstraints` or a binding's `matchResources`.
+    /// Reads the criteria of a policy's `matchConstraints` or a binding's `matchResources`.
     pub fn of_policy(resources: &Value) -> Self {
         let rules = Rule::all(resources.list(&["resourceRules"]));
         let rules = Some(rules).filter(|rules| !rules.is_empty());
@@ -58,16 +58,17 @@ impl MatchResources {
         }
     }
 
-    /// Whether the write could match, whatever its object is.
+    /// Returns whether the write could match, without looking at its object.
     pub fn may_match(&self, write: &Attributes) -> bool {
         let rules = self.rules.as_ref();
         rules.is_none_or(|rules| rules.iter().any(|rule| rule.covers_request(write)))
     }
 
-    /// The mapping under which the write matches, if it does.
+    /// Returns the mapping under which the write matches, if it does.
     ///
     /// # Errors
-    /// 404 where the namespace is not there whose labels decide, 500 for a selector that cannot be understood.
+    ///
+    /// Returns 404 if the namespace whose labels are needed does not exist, and 500 for an invalid selector.
     pub async fn matches(
         &self,
         write: &Attributes,
@@ -150,7 +151,7 @@ async fn selects_namespace(
     Ok(selector.matches(&namespace.map(&["metadata", "labels"])))
 }
 
-/// The request's own mapping.
+/// Returns the group, version, resource and kind that the request itself used.
 pub(crate) fn request_mapping(write: &Attributes) -> ResourceMapping {
     ResourceMapping {
         group: write.group.clone().into(),

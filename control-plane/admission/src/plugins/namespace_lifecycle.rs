@@ -1,4 +1,4 @@
-//! NamespaceLifecycle: nothing is made in a namespace that is not there or that is going, and three never go.
+//! NamespaceLifecycle: no object is created in a namespace that is missing or terminating, and three system namespaces cannot be deleted.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/namespace/lifecycle`.
 

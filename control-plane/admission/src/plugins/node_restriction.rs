@@ -1,4 +1,4 @@
-//! NodeRestriction: a node changes itself and its own pods, and nothing by which it could draw work to itself.
+//! NodeRestriction: a node may change only its own Node and its own pods, and nothing by which it could attract workloads.
 //!
 //! Upstream: `plugin/pkg/admission/noderestriction`.
 
@@ -22,7 +22,7 @@ use crate::interfaces::{Admission, Attributes, Operation};
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The public key of the machine that a Node belongs to.
 const NODE_KEY: &str = "xebec.io/node-key";
-/// Labels of Kubernetes' own that a node may give itself.
+/// The labels in Kubernetes' own domains that a node may set on itself.
 const OWN_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "topology.kubernetes.io/zone",
@@ -241,7 +241,7 @@ impl NodeRestriction {
         Ok(self.audience(attributes, request, &pod))
     }
 
-    /// The audience must be one that a volume of the pod asks for, or one that the node has permission for.
+    /// Checks the audience of a token request. It must be one that a volume of the pod requests, or one that the node has permission for.
     fn audience(&self, attributes: &Attributes, request: &Value, pod: &Value) -> Decision {
         let audience = match request.list(&["spec", "audiences"]) {
             [] => "",
@@ -412,7 +412,7 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
     }
 }
 
-/// Labels that differ and that are not a node's to change, sorted.
+/// Returns the changed labels that a node is not allowed to change, sorted.
 fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
     let labels = |node: &Value| {
         node.map(&["metadata", "labels"])
@@ -534,7 +534,7 @@ fn check_csr(attributes: &Attributes, node: &str) -> Decision {
     ))
 }
 
-/// On create the name stands in the object only.
+/// Returns the name of the write's object. On create, the name is only in the object itself.
 fn object_name(attributes: &Attributes) -> String {
     match attributes.name.as_str() {
         "" => attributes

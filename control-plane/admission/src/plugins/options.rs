@@ -30,7 +30,8 @@ pub(super) const OFF_BY_DEFAULT: [&str; 9] = [
     "PodTolerationRestriction",
 ];
 
-/// The others that run by default are no plugins in Kubernetes, and cannot be disabled.
+/// The plugins that are enabled by default and can be disabled. The other default stages are not plugins in Kubernetes, and cannot be
+/// disabled.
 pub(super) const ON_BY_DEFAULT: [&str; 24] = [
     "CertificateApproval",
     "CertificateSigning",
@@ -83,7 +84,8 @@ struct PluginSpec {
     configuration: Option<Value>,
 }
 
-/// The default is a server without flags. Options with the same effect have the same `Debug` form.
+/// The enabled admission plugins and their configuration. The default is that of a server without flags. Options with the same effect have
+/// the same `Debug` form.
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionOptions {
     /// The plugins that are not in their default state.
@@ -96,7 +98,7 @@ pub struct AdmissionOptions {
 }
 
 impl AdmissionOptions {
-    /// From the two lists of plugins and `--admission-control-config-file`.
+    /// Builds the options from the lists of enabled and disabled plugins and from `--admission-control-config-file`.
     pub fn load(
         enable: &[String],
         disable: &[String],
@@ -167,7 +169,7 @@ impl AdmissionOptions {
         Ok(())
     }
 
-    /// Returns the plugins that the file names.
+    /// Applies an AdmissionConfiguration, and returns the names of the plugins that it configures.
     fn configure_all(&mut self, text: &str, file: &Path) -> Result<BTreeSet<String>, ConfigError> {
         let document: Document =
             decode_kind(parse(text)?, "AdmissionConfiguration", &APISERVER_CONFIG)?;

@@ -1,4 +1,5 @@
-//! OwnerReferencesPermissionEnforcement: nobody uses the garbage collector to delete, or to keep, what they could not themselves.
+//! OwnerReferencesPermissionEnforcement: users cannot make the garbage collector delete or keep objects that they could not delete or keep
+//! themselves.
 //!
 //! Upstream: `plugin/pkg/admission/gc`.
 

@@ -1,7 +1,7 @@
-//! A policy reads its parameters for everybody whom it checks, and may say in its messages what they hold. So whoever names
-//! parameters must be allowed to read them.
+//! Requires that a user who names a policy's parameters is allowed to read them, because the policy reads them for every request that it
+//! checks and may reveal them in its messages.
 //!
-//! Upstream has this in the storage of the four kinds; here it is one row more.
+//! Upstream checks this in the storage of the four kinds; here it is an additional admission plugin.
 //!
 //! Upstream: `pkg/registry/admissionregistration/validatingadmissionpolicy/authz.go`.
 
@@ -23,7 +23,7 @@ pub(super) struct ParamPermissions {
     pub(super) interfaces: Arc<dyn ObjectInterfaces>,
 }
 
-/// Which objects are read: `*` is any.
+/// The group, version and resource of a policy's parameters. `*` stands for any value.
 struct ReadScope {
     group: String,
     version: String,
@@ -31,7 +31,7 @@ struct ReadScope {
 }
 
 impl ParamPermissions {
-    /// The resource of a `paramKind`. What is not known could become anything.
+    /// Returns the resource of a `paramKind`. An unknown part is `*`, because it could later resolve to anything.
     fn resource(&self, kind: &Value) -> ReadScope {
         let any = || "*".to_owned();
         if !kind.is_object() {
@@ -78,7 +78,7 @@ impl ParamPermissions {
         decision.is_allowed()
     }
 
-    /// A policy may be bound to any object of its kind.
+    /// Checks that the user may get all objects of the policy's `paramKind`, because a binding may name any of them.
     fn check_policy(&self, attributes: &Attributes, object: &Value) -> Result<(), String> {
         let kind = &object["spec"]["paramKind"];
         if self.may(attributes, "get", &self.resource(kind), "*", "*") {
@@ -195,7 +195,7 @@ mod tests {
     use crate::plugins::admission_plugins;
     use crate::testing::admission_context;
 
-    /// Gives jane permissions on the core group. Nothing is served here, so that a kind could be any of its resources.
+    /// Grants the user jane these verbs on the core group. The test serves no resources, so a kind could be any resource of the group.
     fn allow(objects: &Objects, verbs: &[&str]) {
         let group = "rbac.authorization.k8s.io";
         let rule = json!({"verbs": verbs, "apiGroups": [""], "resources": ["*"]});
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_policy_reads_nothing_that_its_author_may_not() {
+    async fn policy_author_must_be_allowed_to_read_its_params() {
         for kind in ["validating", "mutating"] {
             let objects = Arc::new(Objects::default());
             let (policies, bindings) = (

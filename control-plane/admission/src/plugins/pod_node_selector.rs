@@ -43,7 +43,7 @@ impl TryFrom<String> for Labels {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Configuration {
-    /// The cluster's default, and by namespace the only labels that pods may select.
+    /// The cluster's default node selector, and for each namespace the only labels that its pods may select.
     #[serde(rename = "podNodeSelectorPluginConfig")]
     selectors: BTreeMap<String, Labels>,
 }
@@ -60,7 +60,7 @@ pub(super) struct PodNodeSelector {
 }
 
 impl PodNodeSelector {
-    /// The pod's selector together with its namespace's.
+    /// Returns the pod's node selector merged with that of its namespace.
     async fn merged(&self, attributes: &Attributes) -> Result<Labels, Status> {
         let selectors = &self.configuration.selectors;
         let namespace = namespace_of(&*self.reader, attributes).await?;

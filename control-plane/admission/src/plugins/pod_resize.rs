@@ -61,10 +61,10 @@ impl Admission for PodResizeValidator {
     }
 }
 
-/// How a message counts a resource.
+/// Converts a quantity to the unit in which an error message shows it.
 type Unit = fn(Quantity) -> i64;
 
-/// What the pod asks for beyond all that its node could give, were it empty.
+/// Returns an error message if the pod requests more CPU or memory than its node's allocatable resources.
 fn insufficient_resources(pod: &Value, node: &Value) -> Option<String> {
     let (asked, there) = (
         pod_requests(pod, Options::default()),

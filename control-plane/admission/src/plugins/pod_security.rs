@@ -24,10 +24,10 @@ use checks::{Violation, violations};
 pub(super) use configuration::Configuration;
 use policy::{Level, Policy};
 
-/// Pods that are looked at when a namespace becomes stricter.
+/// The maximum number of existing pods that are checked when a namespace's policy becomes stricter.
 const EXISTING_PODS_LIMIT: usize = 3000;
 
-/// Kinds with a pod template: group, resource, where it is.
+/// The kinds that have a pod template: group, resource, and the path of the template.
 const TEMPLATES: [(&str, &str, &[&str]); 9] = [
     ("", "replicationcontrollers", &["spec", "template"]),
     ("", "podtemplates", &["template"]),
@@ -44,7 +44,7 @@ const TEMPLATES: [(&str, &str, &[&str]); 9] = [
     ("", "pods", &[]),
 ];
 
-/// Subresources of pods that change nothing of what a pod asks for. Any other is looked at, those to come included.
+/// The pod subresources that cannot change what a pod requests. Every other subresource is checked, including future ones.
 const NO_POD: [&str; 8] = [
     "attach",
     "binding",
@@ -61,7 +61,7 @@ pub(super) struct PodSecurity {
     pub(super) configuration: Configuration,
 }
 
-/// What is wrong with a pod under a policy.
+/// Returns a description of the pod's violations of the policy, if it has any.
 fn violation(policy: Policy, pod: &Value) -> Option<String> {
     let found: Vec<String> = violations(policy, pod)
         .iter()
@@ -74,7 +74,7 @@ fn violation(policy: Policy, pod: &Value) -> Option<String> {
 }
 
 impl PodSecurity {
-    /// Enforces on pods; warns and audits for templates too.
+    /// Enforces the namespace's policy on a pod, and adds warnings and audit annotations for both pods and templates.
     fn evaluate(&self, attributes: &Attributes, pod: &Value) -> Result<(), Status> {
         let recorder = &attributes.recorder;
         let Configuration {
@@ -110,7 +110,7 @@ impl PodSecurity {
         Ok(())
     }
 
-    /// Warnings about pods that a namespace's new policy would not let in.
+    /// Returns warnings about existing pods that violate the namespace's new policy.
     fn existing(&self, namespace: &Value, old: &Value) -> Vec<String> {
         let Configuration {
             defaults,
@@ -165,7 +165,7 @@ impl PodSecurity {
     }
 }
 
-/// The pod (or template) of a write; none where nothing of it that counts can have changed.
+/// Returns the pod or pod template of a write, or `None` if no field that the checks read can have changed.
 fn pod_of(attributes: &Attributes) -> Option<&Value> {
     let path = template_of(attributes)?;
     let pod = attributes.object.as_ref()?.field(path)?;
@@ -180,7 +180,7 @@ fn pod_of(attributes: &Attributes) -> Option<&Value> {
     (!same).then_some(pod)
 }
 
-/// Where the pod of a write is; none for writes that are about no pod.
+/// Returns the path of the pod within the write's object, or `None` if the write contains no pod.
 fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
     let (_, resource, path) = TEMPLATES.iter().find(|(group, resource, _)| {
         attributes.group == *group && attributes.resource == *resource
@@ -192,7 +192,7 @@ fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
     counts.then_some(*path)
 }
 
-/// Whether a pod has the containers that it had, with the same images: a change of anything else makes it no worse.
+/// Returns whether the pod still has the same containers with the same images. No other update can make a pod less compliant.
 fn same_images(pod: &Value, old: &Value) -> bool {
     let own = ["containers", "initContainers"];
     let before: HashSet<_> = images(old, "ephemeralContainers").collect();
@@ -201,7 +201,7 @@ fn same_images(pod: &Value, old: &Value) -> bool {
         && images(pod, "ephemeralContainers").all(|container| before.contains(&container))
 }
 
-/// Names and images.
+/// Returns the name and image of each container in the pod's `list`.
 fn images<'p>(pod: &'p Value, list: &str) -> impl Iterator<Item = (&'p str, &'p str)> {
     let containers = pod.list(&["spec", list]).iter();
     containers.map(|container| (container.text(&["name"]), container.text(&["image"])))
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_word_of_a_pod_relaxes_a_level() {
+    fn windows_os_and_host_users_do_not_relax_pod_security_checks() {
         for said in [
             json!({}),
             json!({"os": {"name": "windows"}}),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_looked_at_again_when_its_images_change() {
+    fn pod_is_checked_again_when_its_images_change() {
         let pod = |image: &str, debuggers: &[&str]| {
             let named = |name: &&str| json!({"name": name, "image": "tools"});
             let debuggers: Vec<Value> = debuggers.iter().map(named).collect();

@@ -34,7 +34,7 @@ struct Toleration {
 }
 
 impl Toleration {
-    /// Whether it tolerates all that `other` does.
+    /// Returns whether this toleration tolerates every taint that `other` does.
     fn covers(&self, other: &Self) -> bool {
         let any_value = self.operator == "Exists";
         let same_value = matches!(&*self.operator, "" | "Equal")

@@ -1,7 +1,7 @@
-//! MutatingAdmissionPolicy and ValidatingAdmissionPolicy: expressions that are kept as objects change writes and refuse them.
+//! MutatingAdmissionPolicy and ValidatingAdmissionPolicy: CEL expressions, stored as API objects, that mutate or reject writes.
 //!
-//! `policy` compiles a policy, once for each change of it; `hooks` keeps all of them with their bindings; `selection` finds those
-//! that a write concerns, with the objects that their bindings give them (`params`). `validating` and `mutating` run them.
+//! `policy` compiles a policy each time that it changes, and `hooks` keeps all policies with their bindings. `selection` finds the policies
+//! that match a write, with the parameter objects of their bindings (`params`). `validating` and `mutating` evaluate them.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy`.
 
@@ -26,7 +26,7 @@ use hooks::Hooks;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// What both plugins work with.
+/// The dependencies that the mutating and the validating policy plugin share.
 struct Shared {
     reader: Arc<dyn ObjectReader>,
     interfaces: Arc<dyn ObjectInterfaces>,

@@ -20,7 +20,7 @@ pub(super) struct Priority {
 }
 
 impl Priority {
-    /// Of several by mistake, the one of lowest value.
+    /// Returns the global default PriorityClass. If several are marked by mistake, the one with the lowest value wins.
     fn default_class(&self) -> Option<Arc<Value>> {
         let classes = self.reader.list(GROUP, PLURAL, None);
         classes

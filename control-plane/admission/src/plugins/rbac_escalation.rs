@@ -1,4 +1,4 @@
-//! Nobody may grant what they do not hold: checked on every write of a role or a binding.
+//! Prevents privilege escalation: on every write of a role or a binding, it checks that the user holds the permissions that it grants.
 //!
 //! Upstream: `pkg/registry/rbac/escalation_check.go`.
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
-/// The check as a stage of every write. Upstream has it in the storage of the four kinds; here it is one row more.
+/// The admission plugin that prevents privilege escalation through RBAC. Upstream has this check in the storage of the four RBAC kinds.
 pub(crate) struct RbacEscalation {
     pub(crate) authorization: Authorization,
     pub(crate) rbac: Rbac,
@@ -132,7 +132,7 @@ fn refuse(attributes: &Attributes, reason: &str) -> Status {
     Status::forbidden(GROUP, &attributes.resource, &attributes.name, reason)
 }
 
-/// Whether an update leaves all but what the garbage collector needs as it was.
+/// Returns whether an update changes only the fields that the garbage collector writes.
 pub(crate) fn only_for_garbage_collection(object: &Value, old: &Arc<Value>) -> bool {
     let mut object = object.clone();
     for field in [

@@ -1,8 +1,8 @@
-//! ResourceQuota: what a namespace's quotas still allow is counted when an object is written.
+//! ResourceQuota: charges an object against its namespace's quotas when it is written.
 //!
-//! The count stands in each quota's status and changes in the same transaction as the object: two servers never hand out the
-//! same remainder, and a write that fails has used nothing. Who reads a quota, and then counts objects that are at least as
-//! new, counts right: whatever was made since has changed the quota.
+//! The usage is stored in each quota's status, and changes in the same transaction as the object. So two servers never grant the same
+//! remainder, and a failed write uses nothing. A recount is correct if it reads the quota first and then counts objects that are at least
+//! as new, because any later create has changed the quota.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/resourcequota`.
 
@@ -29,9 +29,10 @@ use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Opera
 
 pub use controller::run_quota_controller;
 
-/// Namespaces that are counted at the same time; the lock only spares conflicts, the write decides.
+/// The number of locks, and so of namespaces that are counted concurrently. A lock only avoids conflicts; the conditional write ensures
+/// correctness.
 const LOCKS: usize = 64;
-/// Never counted, as upstream.
+/// The resources that quotas never count, as upstream.
 const IGNORED: [(&str, &str); 3] = [
     ("", "events"),
     ("events.k8s.io", "events"),
@@ -60,7 +61,7 @@ impl ResourceQuota {
         latest.await.map(drop)
     }
 
-    /// What the quota's usage becomes; none if the write does not change it.
+    /// Returns the quota's usage after the write, or `None` if the write does not change it.
     async fn check(
         &self,
         attributes: &Attributes,
@@ -115,7 +116,7 @@ impl ResourceQuota {
     }
 }
 
-/// The new usage, or the message about what does not fit.
+/// Adds `delta` to the usage and returns the sum, or an error message if that exceeds the quota.
 fn exceed(
     quota: &Value,
     hard: &ResourceList,
@@ -151,7 +152,8 @@ fn exceed(
     ))
 }
 
-/// What counts of a claim's status: the capacity that a resizer has allocated, and the classes between which the volume goes.
+/// Returns the fields of a claim's status that count towards quota: the capacity that a resizer has allocated, and the volume's current and
+/// target attributes classes.
 fn counted_status(claim: Option<&Value>) -> [Option<&Value>; 3] {
     const PATHS: [&[&str]; 3] = [
         &["status", "allocatedResources"],

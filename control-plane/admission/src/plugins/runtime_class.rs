@@ -1,4 +1,4 @@
-//! RuntimeClass: a pod pays the overhead of its runtime and goes where that runtime is.
+//! RuntimeClass: a pod gets the overhead and the scheduling constraints of its RuntimeClass.
 //!
 //! Upstream: `plugin/pkg/admission/runtimeclass`.
 

@@ -21,9 +21,10 @@ use mountable_secrets::Part;
 const DEFAULT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// A token that lives on for a year if it was asked for with this (see the token request).
+/// The lifetime that a pod's projected token requests. The token request extends a token with exactly this lifetime to a year.
 const TOKEN_SECONDS: i64 = 3607;
-/// The default account of a new namespace is made by a controller that may be a moment behind.
+/// The number of attempts to look up a namespace's default service account. A controller creates that account, and may lag behind a new
+/// namespace.
 const DEFAULT_ATTEMPTS: u32 = 10;
 const DEFAULT_INTERVAL: Duration = Duration::from_millis(150);
 
@@ -32,7 +33,7 @@ pub(super) struct ServiceAccount {
 }
 
 impl ServiceAccount {
-    /// The account of a pod; the rejection names it.
+    /// Looks up the pod's service account. If that fails, the rejection names the account.
     async fn account(&self, attributes: &Attributes, name: &str) -> Result<Arc<Value>, Status> {
         let namespace = &attributes.namespace;
         let found = self.find(namespace, name).await;

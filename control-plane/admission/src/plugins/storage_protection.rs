@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::push;
 use crate::interfaces::{Admission, Attributes, Operation};
 
-/// Group, resource, finalizer.
+/// The group and resource of each protected kind, and the finalizer that its objects get.
 const PROTECTED: [(&str, &str, &str); 3] = [
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),

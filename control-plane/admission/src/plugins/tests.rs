@@ -106,7 +106,7 @@ fn pod(spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_plain_pod_gets_what_every_pod_has() {
+async fn plain_pod_gets_a_token_volume_and_default_tolerations() {
     let (pod, _) = Cluster::new()
         .write("pods", pod(json!({})), None)
         .await
@@ -142,7 +142,7 @@ async fn a_plain_pod_gets_what_every_pod_has() {
 }
 
 #[tokio::test]
-async fn namespaces_must_be_there_and_stay() {
+async fn namespace_lifecycle_rejects_creates_in_missing_or_terminating_namespaces() {
     let cluster = Cluster::new();
     let config_map = |namespace: &str| json!({"metadata": {"namespace": namespace, "name": "x"}});
     cluster
@@ -166,7 +166,7 @@ async fn namespaces_must_be_there_and_stay() {
 }
 
 #[tokio::test]
-async fn priority_follows_the_class() {
+async fn pod_priority_comes_from_its_priority_class() {
     let cluster = Cluster::new();
     let class = |name: &str, value: i64, default: bool| json!({"metadata": {"name": name}, "value": value, "globalDefault": default, "preemptionPolicy": "Never"});
     cluster.objects.put(
@@ -213,7 +213,7 @@ async fn priority_follows_the_class() {
 }
 
 #[tokio::test]
-async fn limits_are_set_and_kept() {
+async fn limit_range_sets_defaults_and_enforces_bounds() {
     let cluster = Cluster::new();
     let range = json!({
         "metadata": {"namespace": "a", "name": "r"},
@@ -285,7 +285,7 @@ async fn pod_security_refuses_and_warns() {
 }
 
 #[tokio::test]
-async fn pod_security_labels_must_be_right() {
+async fn pod_security_labels_are_validated_and_existing_violations_cause_warnings() {
     let cluster = Cluster::new();
     let namespace = |level: &str| json!({"metadata": {"name": "a", "labels": {"pod-security.kubernetes.io/enforce": level}}});
     let reason = "Namespace \"a\" is invalid: metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"strict\": must be one of privileged, baseline, restricted";
@@ -315,7 +315,7 @@ async fn pod_security_labels_must_be_right() {
 }
 
 #[tokio::test]
-async fn a_bound_pod_knows_its_zone() {
+async fn bound_pod_gets_the_zone_label_of_its_node() {
     let cluster = Cluster::new();
     let labels = json!({"topology.kubernetes.io/zone": "z", "other": "x"});
     cluster.objects.put(
@@ -341,7 +341,7 @@ async fn a_bound_pod_knows_its_zone() {
 }
 
 #[tokio::test]
-async fn storage_and_certificates() {
+async fn storage_and_certificate_plugins_apply_their_defaults_and_checks() {
     let mut cluster = Cluster::new();
     let class = |name: &str, created: i64| {
         json!({"metadata": {

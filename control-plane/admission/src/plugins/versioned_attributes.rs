@@ -14,18 +14,18 @@ use crate::interfaces::{Attributes, ObjectInterfaces, ResourceMapping};
 /// The new and the old object in one version.
 pub(crate) struct VersionedAttributes {
     pub mapping: ResourceMapping,
-    /// None where they are as the write has them.
+    /// The converted objects, or `None` if the write's own objects are already in this version.
     converted: Option<Converted>,
     serialized: OnceLock<Serialized>,
 }
 
-/// Both objects in another version than the write's own.
+/// A write's new and old object, converted to a version other than the request's.
 pub(crate) struct Converted {
     pub object: Option<Value>,
     pub old: Option<Value>,
 }
 
-/// Both objects as JSON; `null` for none.
+/// A write's new and old object as JSON. A missing object is `null`.
 pub(crate) struct Serialized {
     pub object: Box<RawValue>,
     pub old: Box<RawValue>,
@@ -40,8 +40,11 @@ impl VersionedAttributes {
         }
     }
 
+    /// Converts the write's objects to the version of `mapping`.
+    ///
     /// # Errors
-    /// When an object cannot be converted.
+    ///
+    /// Fails if an object cannot be converted.
     async fn of(
         interfaces: &dyn ObjectInterfaces,
         write: &Attributes,
@@ -59,7 +62,7 @@ impl VersionedAttributes {
         Ok(Self::new(mapping, converted))
     }
 
-    /// The new object of the write that this was made of.
+    /// Returns the new object in this version. `write` must be the write from which these attributes were built.
     pub fn object<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
         match &self.converted {
             Some(converted) => converted.object.as_ref(),
@@ -67,7 +70,7 @@ impl VersionedAttributes {
         }
     }
 
-    /// The object before.
+    /// Returns the old object in this version.
     pub fn old<'w>(&'w self, write: &'w Attributes) -> Option<&'w Value> {
         match &self.converted {
             Some(converted) => converted.old.as_ref(),
@@ -75,7 +78,7 @@ impl VersionedAttributes {
         }
     }
 
-    /// Both as JSON, written down when it is first asked for.
+    /// Returns the new and the old object as JSON. They are serialized on the first call.
     pub fn serialized(&self, write: &Attributes) -> &Serialized {
         let raw = |object: Option<&Value>| {
             to_raw_value(&object).expect("what was read from JSON can be written as JSON")
@@ -102,13 +105,16 @@ async fn converted(
     }
 }
 
-/// The versions of one write that were requested.
+/// A cache of one write's objects in each version that was requested.
 #[derive(Default)]
 pub(crate) struct VersionedAttributesCache(Vec<Arc<VersionedAttributes>>);
 
 impl VersionedAttributesCache {
+    /// Returns the write's objects in the version of `mapping`, and converts them on first use.
+    ///
     /// # Errors
-    /// When an object cannot be converted.
+    ///
+    /// Fails if an object cannot be converted.
     pub async fn get(
         &mut self,
         interfaces: &dyn ObjectInterfaces,
@@ -123,7 +129,7 @@ impl VersionedAttributesCache {
         Ok(versioned)
     }
 
-    /// The object has changed.
+    /// Clears the cache. Call it when the write's object has changed.
     pub fn forget(&mut self) {
         self.0.clear();
     }

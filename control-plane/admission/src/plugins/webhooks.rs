@@ -1,8 +1,8 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: writes are sent to the servers that webhook configurations name,
-//! which may change or refuse them.
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: sends writes to the servers that webhook configurations name, which may mutate
+//! or reject them.
 //!
-//! `configuration` prepares the configurations whenever they change; `review` is the document that goes there and comes back;
-//! `call` makes one call and says what its failure means; `mutating` asks one webhook after the other, `validating` all at once.
+//! `configuration` compiles the configurations whenever they change, `review` is the request and response document, and `call` makes one
+//! call and interprets its failure. `mutating` calls webhooks in sequence, and `validating` in parallel.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook`.
 
@@ -25,7 +25,7 @@ use crate::interfaces::{Admission, Attributes, ObjectInterfaces};
 use call::Dispatcher;
 use configuration::Configurations;
 
-/// What both plugins work with.
+/// The state that the mutating and the validating webhook plugin both need.
 struct Shared {
     reader: Arc<dyn ObjectReader>,
     interfaces: Arc<dyn ObjectInterfaces>,
@@ -47,7 +47,8 @@ impl Shared {
         }
     }
 
-    /// Most clusters have few webhooks or none: a write that none is asked about pays for nothing.
+    /// Returns whether any webhook is configured and the write is not exempt. Most clusters have few webhooks or none, so other writes skip
+    /// all further work.
     fn concerns(&self, write: &Attributes) -> bool {
         !self.configurations.current().is_empty() && !is_exempt(write)
     }

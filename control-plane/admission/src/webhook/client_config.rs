@@ -11,10 +11,10 @@ const DEFAULT_PORT: u16 = 443;
 /// A parsed `clientConfig`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ClientConfig {
-    /// None where neither URL nor Service is given.
+    /// The webhook's address, or `None` if neither a URL nor a Service is given.
     pub location: Option<Location>,
     pub path: String,
-    /// PEM; empty for the system's CAs.
+    /// The trusted CA certificates in PEM. If it is empty, the system's CAs are used.
     pub ca_bundle: Vec<u8>,
 }
 
@@ -40,14 +40,14 @@ impl ClientConfig {
         }
     }
 
-    /// As messages name it, and as it is asked for.
+    /// Returns the webhook's URL, as it is requested and as error messages show it.
     pub fn url(&self) -> String {
         let authority = self.location.as_ref().map(Location::authority);
         authority.map_or_else(String::new, |host| format!("https://{host}{}", self.path))
     }
 }
 
-/// The host, and the path without its first slash.
+/// Splits a URL into its host and port, and its path without the leading slash.
 pub(super) fn of_url(url: &str) -> (Option<Location>, &str) {
     let Some(rest) = url.strip_prefix("https://") else {
         return (None, "");
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configs_have_urls_and_server_names() {
+    fn client_config_determines_the_url_and_the_tls_server_name() {
         for (config, url, name) in [
             (
                 json!({"url": "https://a.example/x/"}),

@@ -1,14 +1,14 @@
-//! Where a webhook's redirect leads. Frameworks such as Flask send one for a route that ends in a slash. Pure.
+//! Resolves a webhook's redirects. Frameworks such as Flask send one for a route that ends in a slash. Pure.
 //!
-//! As Go's client does, with two limits: reviews hold Secrets, so they never go by plain HTTP; and a Service's pod does not
-//! choose which other hosts a master calls.
+//! Redirects are followed as by Go's client, with two restrictions: reviews contain Secrets, so they are never sent over plain HTTP; and a
+//! Service's pod cannot choose which other hosts a master calls.
 
 use dialer::Location;
 use http::StatusCode;
 
 use super::client_config::of_url;
 
-/// Requests for one call, as in Go.
+/// The maximum number of requests for one webhook call, including redirects, as in Go.
 pub(super) const REQUESTS_LIMIT: usize = 10;
 
 /// Why a redirect is not followed.
@@ -24,13 +24,13 @@ pub(super) enum RedirectError {
     TooMany,
 }
 
-/// One request of a call.
+/// One HTTP request in the redirect chain of a webhook call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hop {
     pub location: Location,
-    /// With the query.
+    /// The request's path, including the query.
     pub path: String,
-    /// Otherwise it is a GET without the review.
+    /// Whether the request is a POST with the review. Otherwise it is a GET without it.
     pub is_post: bool,
 }
 
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_lead_where_go_goes() {
+    fn redirect_targets_resolve_as_in_the_go_client() {
         let host = &Location::Host("h".into(), 443);
         check(
             host,

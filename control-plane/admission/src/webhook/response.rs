@@ -9,14 +9,14 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Bytes of a response: a patch that replaces the largest object fits, in base64.
+/// The maximum size of a webhook response. A base64 patch that replaces the largest object fits.
 const BYTES_LIMIT: usize = 6 << 20;
-/// Responses larger than this are read a few at a time, so that many together take no more memory than a few.
+/// The size above which a response is large. Only a few large responses are read at a time, to bound their total memory.
 const LARGE_BYTES: usize = 64 << 10;
 const LARGE_RESPONSES: usize = 16;
-/// So many of them may come from one server at a time: a slow one does not stop the others.
+/// The maximum number of large responses that are read from one server at a time, so that a slow server does not block the others.
 pub(super) const LARGE_RESPONSES_PER_SERVER: usize = 4;
-/// Bytes of an error response's text that are reported.
+/// The maximum number of bytes of an error response's text that are reported.
 const ERROR_TEXT_BYTES: usize = 2048;
 
 static LARGE: Semaphore = Semaphore::const_new(LARGE_RESPONSES);
@@ -25,12 +25,12 @@ static LARGE: Semaphore = Semaphore::const_new(LARGE_RESPONSES);
 #[derive(Debug)]
 pub struct Reply {
     pub body: Bytes,
-    /// Held until a large response has been processed.
+    /// A permit that is held until a large response has been processed.
     _permit: Option<SemaphorePermit<'static>>,
 }
 
 impl Reply {
-    /// Whether to read it takes milliseconds.
+    /// Returns whether the response is so large that parsing it takes milliseconds.
     pub fn is_large(&self) -> bool {
         self.body.len() > LARGE_BYTES
     }
@@ -40,13 +40,13 @@ impl Reply {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct WebhookError {
-    /// The HTTP status that stands for it.
+    /// The HTTP status code that represents the failure.
     pub code: u16,
     message: String,
 }
 
 impl WebhookError {
-    /// No response at all.
+    /// Builds the error for a call that got no response at all.
     pub(super) fn transport(url: &str, reason: &str) -> Self {
         let message = if url.starts_with("https") {
             format!("Post {}: {reason}", go_quote(url))
@@ -57,7 +57,7 @@ impl WebhookError {
     }
 }
 
-/// `permits` limit the server's large responses.
+/// Reads a webhook's response. `permits` limits the number of large responses that are read from this server at a time.
 pub(super) async fn read(
     response: Response<Incoming>,
     url: &str,

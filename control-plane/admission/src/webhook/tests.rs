@@ -1,4 +1,4 @@
-//! Calls of real servers on the loopback.
+//! Tests the webhook client against real servers on loopback.
 
 use api_client::fake::Objects;
 use base64::Engine;
@@ -65,7 +65,7 @@ async fn a_server_must_show_a_certificate_signed_by_the_bundle() {
 }
 
 #[tokio::test]
-async fn a_service_leads_to_a_ready_endpoint() {
+async fn service_reference_resolves_to_a_ready_endpoint() {
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
     let dialer = Arc::new(Dialer::new(objects.clone()));
@@ -108,7 +108,7 @@ async fn a_service_leads_to_a_ready_endpoint() {
 }
 
 #[tokio::test]
-async fn redirects_are_followed_with_the_review_but_not_for_ever() {
+async fn redirects_resend_the_review_and_are_limited_in_number() {
     let (server, other) = (
         HookServer::start(|_| allowed()).await,
         HookServer::start(|_| allowed()).await,

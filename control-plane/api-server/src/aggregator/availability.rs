@@ -1,5 +1,5 @@
-//! Whether the servers behind APIServices can be asked: the condition `Available`, with upstream's reasons and words. The
-//! leader checks and writes; all servers go by what is written.
+//! Maintains the `Available` condition of APIServices, with upstream's reasons and messages. The leader checks the aggregated servers and
+//! writes the condition, and all servers rely on the stored condition.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/status`.
 
@@ -24,27 +24,27 @@ use crate::endpoints::body::RequestBody;
 use crate::proxy::{Reply, exchange, outgoing_body};
 use crate::registry::conditions;
 
-/// How often each server is asked again, though nothing has changed,
+/// The interval at which each aggregated server is checked again if nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// and how soon one that did not respond.
+/// The delay before an aggregated server that did not respond is checked again.
 const RETRY: Duration = Duration::from_secs(2);
-/// Changes come in crowds when a Deployment is rolled out.
+/// The pause that batches changes, which come in bursts when a Deployment is rolled out.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long an attempt may take before others are made beside it,
+/// How long the first attempt of a check may take before further attempts start in parallel.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
-/// and how long those may take.
+/// The timeout of the further attempts of an availability check.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How many others: each may meet another of the Service's pods.
+/// The number of further attempts of an availability check. Each may reach a different pod of the Service.
 const FURTHER_ATTEMPTS: usize = 4;
 
-/// The reason of a server that does not respond.
+/// The reason of the `Available` condition when the server does not respond.
 const FAILED_DISCOVERY_CHECK: &str = "FailedDiscoveryCheck";
 
 /// Checks the servers behind APIServices.
 #[derive(Clone)]
 pub struct Availability(Arc<Aggregator>);
 
-/// What the condition says.
+/// The content of an APIService's `Available` condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Condition {
     status: &'static str,
@@ -70,7 +70,8 @@ impl Availability {
         Self(aggregator)
     }
 
-    /// Keeps the condition of every APIService true, and one for each group of custom resources. Goes on until it is dropped.
+    /// Keeps the `Available` condition of every APIService up to date, and an APIService registered for each group of custom resources.
+    /// Runs until it is dropped.
     pub async fn keep(self, backend: Arc<dyn Backend>, client: Client) {
         let watched = [
             (GROUP, PLURAL),
@@ -104,7 +105,7 @@ impl Availability {
         }
     }
 
-    /// Returns whether everything was written.
+    /// Registers the APIServices for CRDs, and returns whether all writes succeeded.
     async fn register(&self, client: &Client) -> bool {
         let desired = registration::desired(&self.0.registry.snapshot().crds);
         let existing = self.0.reader.list(GROUP, PLURAL, None);
@@ -115,7 +116,7 @@ impl Availability {
         registered.is_ok()
     }
 
-    /// Checks those whose inputs changed. Returns whether none needs an early retry.
+    /// Checks the APIServices whose inputs have changed. Returns true if none needs an early retry.
     async fn check_all(&self, client: &Client, checked: &mut CheckedInputs) -> bool {
         let services = self.0.reader.list(GROUP, PLURAL, None);
         checked.retain(|name, _| services.iter().any(|service| service.name() == name));
@@ -153,7 +154,8 @@ impl Availability {
         is_done
     }
 
-    /// The objects that decide. An APIService itself is known again by its spec: its status is written here.
+    /// Returns the inputs of an APIService's check: its spec, its Service and that Service's EndpointSlices. Its status is left out,
+    /// because this controller writes it.
     fn facts(&self, service: &Value) -> Vec<Arc<Value>> {
         let mut facts = vec![Arc::new(service["spec"].clone())];
         if let Some((namespace, name)) = behind(service) {
@@ -190,7 +192,7 @@ impl Availability {
         }
     }
 
-    /// Whether there is a Service with something ready behind it.
+    /// Checks that the APIService's Service exists and has a ready endpoint.
     fn check_endpoints(
         &self,
         service: &Value,
@@ -237,7 +239,7 @@ impl Availability {
     }
 }
 
-/// The Service behind which another server serves it.
+/// Returns the namespace and name of the Service that an APIService refers to, if it has one.
 fn behind(service: &Value) -> Option<(&str, &str)> {
     let service = service
         .field(&["spec", "service"])
@@ -250,7 +252,7 @@ fn same(known: &[Arc<Value>], now: &[Arc<Value>]) -> bool {
     known.len() == now.len() && pairs().all(|(a, b)| Arc::ptr_eq(a, b) || a == b)
 }
 
-/// Whether the server lists what it serves; one of several attempts is enough.
+/// Checks that the aggregated server responds to discovery. One success among several attempts is enough.
 async fn check_discovery(remote: &Remote) -> Result<(), RemoteError> {
     let transport = remote.server.transport()?;
     let path = &*format!("/apis/{}/{}", remote.group, remote.version);

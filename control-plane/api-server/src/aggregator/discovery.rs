@@ -1,5 +1,5 @@
-//! Adds what other servers serve to this server's own discovery documents. Both forms are lists of groups with versions;
-//! they differ in what they say of each.
+//! Adds the APIs of aggregated servers to this server's own discovery documents. Legacy and aggregated discovery are both lists of groups
+//! with versions, and differ in what they say about each.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apiserver/handler_discovery.go`.
 
@@ -16,7 +16,7 @@ use super::{Aggregator, Snapshot};
 const DEFAULT_VERSION_PRIORITY: i64 = 15;
 
 impl Aggregator {
-    /// For `/apis`: adds the others' groups to the document, which may be an `APIGroupList` or an `APIGroupDiscoveryList`.
+    /// Adds the groups of aggregated servers to the `/apis` document, which may be an `APIGroupList` or an `APIGroupDiscoveryList`.
     pub fn add_groups(&self, document: &mut Value) {
         let snapshot = self.now.load();
         for (field, form) in [("groups", Form::Plain), ("items", Form::Aggregated)] {
@@ -26,7 +26,8 @@ impl Aggregator {
         }
     }
 
-    /// For `/apis/GROUP`: the `APIGroup` with the others' versions, if anybody serves one. `own` is this server's.
+    /// Returns the `APIGroup` for `/apis/GROUP` with the versions of aggregated servers added, or `None` if no server serves the group.
+    /// `own` is this server's document.
     pub fn with_versions(&self, group: &str, own: Option<Value>) -> Option<Value> {
         let snapshot = self.now.load();
         let Some(versions) = snapshot.remote.get(group) else {
@@ -42,7 +43,7 @@ impl Aggregator {
         Some(document)
     }
 
-    /// The paths of the others' groups and versions.
+    /// Returns the paths of the groups and versions that aggregated servers serve.
     pub fn paths(&self) -> Vec<String> {
         let snapshot = self.now.load();
         let of = |remote: &Arc<Remote>| {
@@ -74,7 +75,7 @@ impl Form {
         }
     }
 
-    /// Adds the version, or takes it over from this server.
+    /// Adds an aggregated server's version to a group's discovery entry, replacing this server's entry for that version.
     fn add_version(self, group: &mut Value, remote: &Remote) {
         let version = match self {
             Self::Plain => json!({
@@ -132,8 +133,8 @@ impl Snapshot {
         }
     }
 
-    /// Whether a group stands before another one, by priority and then by name. Nothing stands before a group without an
-    /// APIService: that is the APIServices' own.
+    /// Returns whether the group `name` sorts before `other`, by priority and then by name. No group sorts before the one without an
+    /// APIService, which is the group of APIServices itself.
     pub(super) fn comes_before(&self, name: &str, other: &str) -> bool {
         let key = |name: &str| {
             let versions = self.priorities.get(name)?.values();

@@ -1,4 +1,5 @@
-//! How another server learns who asks: by headers, which it believes because of this server's certificate.
+//! Passes the user's identity to an aggregated server in request headers, which that server trusts because of this server's client
+//! certificate.
 
 use auth::UserInfo;
 use http::HeaderMap;
@@ -9,7 +10,7 @@ const UID: HeaderName = HeaderName::from_static("x-remote-uid");
 const GROUP: HeaderName = HeaderName::from_static("x-remote-group");
 const EXTRA_PREFIX: &str = "x-remote-extra-";
 
-/// Names the user. The client's own headers of these names are gone already.
+/// Sets the headers that identify the user. The client's own headers of these names have already been removed.
 pub(super) fn set_headers(headers: &mut HeaderMap, user: &UserInfo) {
     let mut add = |name: HeaderName, value: &str| {
         if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
@@ -31,7 +32,7 @@ pub(super) fn set_headers(headers: &mut HeaderMap, user: &UserInfo) {
     }
 }
 
-/// What no header's name may have is percent-encoded, and the percent sign itself.
+/// Percent-encodes the characters that are not allowed in a header name, and the percent sign itself.
 fn escaped(key: &str) -> String {
     let mut out = String::with_capacity(key.len());
     for byte in key.bytes() {

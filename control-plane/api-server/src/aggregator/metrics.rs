@@ -1,4 +1,4 @@
-//! Which APIServices are not available, under upstream's names: its usual alerts ask for them.
+//! Metrics of unavailable APIServices. They have upstream's names, which its usual alerts query.
 
 use std::collections::HashSet;
 
@@ -21,12 +21,13 @@ static OUTAGES: Removable<Counter, 2> = Removable::new(
     &[],
 );
 
-/// Remembers which APIServices are available: a new one that is not available yet has had no outage.
+/// The availability metrics of APIServices. It tracks which ones are available, because a new APIService that is not available yet has had
+/// no outage.
 #[derive(Debug, Default)]
 pub(super) struct AggregatorMetrics(Mutex<HashSet<String>>);
 
 impl AggregatorMetrics {
-    /// What an APIService's condition says now; `reason` is why it is not available.
+    /// Records an APIService's current availability. `reason` says why it is unavailable, if it is.
     pub fn record(&self, name: &str, reason: Option<&str>) {
         UNAVAILABLE.with([name]).set(reason.is_some().into());
         let mut available = self.0.lock();
@@ -37,7 +38,7 @@ impl AggregatorMetrics {
         }
     }
 
-    /// The APIService is gone.
+    /// Removes a deleted APIService from the metrics.
     pub fn forget(&self, name: &str) {
         self.0.lock().remove(name);
         UNAVAILABLE.retain(|[other]| other != name);
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alerts_see_who_is_away_and_how_often() {
+    fn metrics_show_unavailable_api_services_and_count_their_outages() {
         let metrics = AggregatorMetrics::default();
         for reason in [Some("ServiceNotFound"), None, Some("FailedDiscoveryCheck")] {
             metrics.record("v1.a", reason);

@@ -1,5 +1,5 @@
-//! Other servers' parts of the OpenAPI documents. Version 3 has one document for each group and version, so that only the
-//! index is joined; version 2 is one document.
+//! Merges the OpenAPI documents of aggregated servers into this server's. Version 3 has one document for each group and version, so only
+//! its index is merged; version 2 is a single document.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/controllers/openapi`.
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::Aggregator;
 
 impl Aggregator {
-    /// For `/openapi/v3`: adds where the others' documents are.
+    /// Adds the URLs of the aggregated servers' documents to the `/openapi/v3` index.
     pub fn add_v3_paths(&self, index: &mut Value) {
         for remote in self.now.load().all() {
             let discovered = remote.server.discovered.load();
@@ -23,7 +23,7 @@ impl Aggregator {
         }
     }
 
-    /// For `/openapi/v2`: adds what the others have.
+    /// Adds the aggregated servers' paths and definitions to the `/openapi/v2` document.
     pub fn add_v2(&self, parts: &mut OpenApiParts) {
         for remote in self.now.load().all() {
             if let Some(discovered) = &*remote.server.discovered.load() {
@@ -38,8 +38,8 @@ impl Aggregator {
     }
 }
 
-/// What one server's version 2 document adds to this server's own: the paths below `prefix`, and the types that are not
-/// Kubernetes' own. A type that both have is the same one of Go by its name.
+/// Extracts the part of an aggregated server's OpenAPI v2 document that is merged: the paths below `prefix`, and the types that are not
+/// Kubernetes' own. A type name that both servers have denotes the same Go type.
 pub(super) fn part(document: Value, prefix: &str) -> OpenApiParts {
     let Value::Object(mut document) = document else {
         return OpenApiParts::default();
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_api_service_brings_is_added() {
+    fn only_the_api_services_own_openapi_paths_and_types_are_merged() {
         let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
         let document = json!({
             "swagger": "2.0",

@@ -1,4 +1,4 @@
-//! Hands a request on to the server that serves its group, and its response back.
+//! Proxies a request to the aggregated server that serves its group.
 //!
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apiserver/handler_proxy.go`.
 
@@ -17,13 +17,15 @@ use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response};
 use crate::proxy::{ByRecord, Outgoing, Reply, exchange, outgoing_headers, passed_on};
 
-/// How long another server may take to serve discovery: clients ask all of them before they do anything.
+/// The timeout for a proxied discovery request. Clients query every aggregated server before they do anything else.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Responds as upstream's aggregator: its own errors are plain text, from which clients make a sentence of their own.
+/// Proxies a request to an aggregated server. As in upstream's aggregator, the proxy's own errors are plain text, which clients wrap in
+/// their own message.
 ///
 /// # Errors
-/// Those of a request that cannot be sent on.
+///
+/// Fails if the request cannot be forwarded.
 pub(crate) async fn proxy(
     cx: &Context,
     remote: &Remote,
@@ -62,8 +64,8 @@ pub(crate) async fn proxy(
     Ok(response)
 }
 
-/// Whether every server finds the same object in the path: authorization has checked what this one found. What follows the
-/// subresource names no object, as long as it does not lead back.
+/// Returns whether every server parses the path as the same object, the one that authorization has checked. The segments after the
+/// subresource name no object, but must not lead back up the path.
 fn is_plain(info: &RequestInfo) -> bool {
     // `apis`, group, version; resource, name, subresource.
     let mut checked = 6;
@@ -109,7 +111,7 @@ async fn ask(
     })
 }
 
-/// As HTTP/1.1 has it on a connection that leads to one server.
+/// Rewrites a request to HTTP/1.1 origin form: the URI is only the path, and the authority goes into the `Host` header.
 fn in_origin_form(
     mut request: Request<Outgoing>,
     authority: &str,

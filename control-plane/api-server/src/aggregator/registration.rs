@@ -1,5 +1,5 @@
-//! An APIService for every group and version of custom resources, as built-in groups have one: clients and people look there
-//! for all that is served. They come and go with the CRDs; what others have registered is left alone.
+//! Registers an APIService for every group and version of custom resources, as built-in groups have, because clients and people look there
+//! for all served APIs. These APIServices are created and deleted with the CRDs; those that others have registered are left alone.
 //!
 //! Upstream: `pkg/controlplane/controller/crdregistration`.
 
@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use super::{GROUP, PLURAL};
 use crate::registry::crd::Crds;
 
-/// Says that the object is managed for a CRD.
+/// The label that marks an APIService as managed automatically for a CRD.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
 /// Upstream's: behind the built-in groups.
 const GROUP_PRIORITY: i64 = 1000;
 const VERSION_PRIORITY: i64 = 100;
 
-/// Groups and versions.
+/// A set of API groups, each paired with a version.
 pub(super) type GroupVersions = BTreeSet<(String, String)>;
 
-/// Those in which custom resources are served.
+/// Returns the groups and versions in which custom resources are served.
 pub(super) fn desired(crds: &Crds) -> GroupVersions {
     let served = crds.values().flat_map(|crd| {
         let spec = &crd.spec;
@@ -33,10 +33,11 @@ pub(super) fn desired(crds: &Crds) -> GroupVersions {
     served.collect()
 }
 
-/// Makes what is missing of those that are `desired`, and takes away what no CRD needs any more.
+/// Creates the `desired` APIServices that are missing, and deletes the managed ones that no CRD needs any more.
 ///
 /// # Errors
-/// The first refused write.
+///
+/// Returns the error of the first rejected write.
 pub(super) async fn register(
     client: &Client,
     desired: &GroupVersions,
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn they_come_and_go_with_the_crds() {
+    async fn api_services_are_created_and_deleted_with_their_crds() {
         let calls = Arc::new(Calls::default());
         let client = Client::new(calls.clone(), User::component("admin"));
         let desired = GroupVersions::from([("a.io".to_owned(), "v1".to_owned())]);

@@ -1,4 +1,4 @@
-//! Another server that serves a group and version, and its cached discovery and OpenAPI documents.
+//! An aggregated API server that serves a group and version, and its cached discovery and OpenAPI documents.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,25 +26,25 @@ use crate::proxy::{Outgoing, outgoing_body};
 
 /// How long another server may take to serve discovery.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest document about that, in bytes.
+/// The maximum size of an aggregated server's discovery or OpenAPI document, in bytes.
 const DOCUMENT_BYTES_LIMIT: usize = 16 << 20;
-/// How often a failed discovery request is retried, and after how long; the wait doubles each time.
+/// The maximum number of retries of a failed discovery request. The backoff doubles with each retry.
 const RETRIES_LIMIT: u32 = 4;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
 
-/// Who serves a group and version.
+/// The aggregated API server that serves a group and version.
 pub(crate) struct Remote {
     pub group: String,
     pub version: String,
     pub(super) priority: Priority,
-    /// As the APIService's condition says.
+    /// Whether the APIService's `Available` condition is true.
     pub is_available: bool,
     pub(super) server: Arc<Server>,
 }
 
-/// How it is reached. Kept while the APIService's spec stays, with its connections.
+/// The connection settings and connections for an aggregated server. They are kept while the APIService's spec is unchanged.
 pub(super) struct Server {
-    /// What of the spec it was made from.
+    /// The fields of the APIService's spec from which this value was built.
     made_from: (Location, String, bool),
     transport: Result<Transport, Arc<RemoteError>>,
     pub discovered: ArcSwapOption<Discovered>,
@@ -55,22 +55,22 @@ pub(super) struct Server {
 
 pub(super) struct Transport {
     pub client: Client<Connector, Outgoing>,
-    /// For connections that go on as something else than HTTP.
+    /// The connector for requests that upgrade their connection from HTTP to another protocol.
     pub single: Connector,
-    /// By which it is named in requests.
+    /// The authority by which requests address the aggregated server.
     pub authority: String,
 }
 
-/// What the server says that it serves in this version.
+/// The discovery and OpenAPI data that an aggregated server has reported for one version.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Discovered {
-    /// As aggregated discovery lists them.
+    /// The version's resources, in the format of aggregated discovery.
     pub resources: Vec<Value>,
-    /// Whether the server has answered when it was asked last.
+    /// Whether the server responded to the last discovery request.
     pub is_current: bool,
-    /// The URL of its OpenAPI v3 document, with its hash.
+    /// The URL of the server's OpenAPI v3 document, including its hash.
     pub openapi_v3: Option<String>,
-    /// Its part of the OpenAPI v2 document.
+    /// The server's part of the OpenAPI v2 document.
     pub openapi_v2: OpenApiParts,
 }
 
@@ -113,7 +113,7 @@ impl Remote {
         resources.any(|resource| resource["resource"] == plural)
     }
 
-    /// Whether both have the same server and availability, and so the same discovery.
+    /// Returns whether `self` and `other` have the same server and availability, and therefore the same discovery.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.is_available == other.is_available && Arc::ptr_eq(&self.server, &other.server)
     }
@@ -153,7 +153,8 @@ impl Remote {
         }
     }
 
-    /// Takes in what the server lists, and then its schemas: clients wait for the first, and the others may take a server long.
+    /// Fetches the server's discovery first and its OpenAPI documents afterwards, because clients wait for discovery and the schemas may be
+    /// slow.
     async fn fetch_documents(&self) -> Result<(), RemoteError> {
         let (group, version) = (&self.group, &self.version);
         let list = self.document(&format!("/apis/{group}/{version}")).await?;
@@ -175,7 +176,7 @@ impl Remote {
         Ok(())
     }
 
-    /// Reads a document as the aggregator itself.
+    /// Fetches a JSON document from the aggregated server, as the aggregator's own user.
     async fn document(&self, path: &str) -> Result<Value, RemoteError> {
         let transport = self.server.transport()?;
         let mut request = transport.request(path, RequestBody::Ready(Bytes::new()), false)?;
@@ -203,7 +204,7 @@ impl Remote {
     }
 }
 
-/// Whom other servers see when this one asks for itself.
+/// Returns the user that aggregated servers see for the aggregator's own requests.
 pub(crate) fn aggregator_user() -> UserInfo {
     UserInfo {
         name: "system:kube-aggregator".into(),
@@ -223,8 +224,11 @@ impl Server {
         }
     }
 
+    /// Returns the transport to the aggregated server.
+    ///
     /// # Errors
-    /// Where the caBundle cannot be used.
+    ///
+    /// Fails if the `caBundle` cannot be used.
     pub fn transport(&self) -> Result<&Transport, RemoteError> {
         self.transport
             .as_ref()
@@ -271,7 +275,7 @@ impl Transport {
         })
     }
 
-    /// A request without headers. `path` has the query.
+    /// Builds a request to the aggregated server, without headers. `path` includes the query.
     pub fn request(
         &self,
         path: &str,

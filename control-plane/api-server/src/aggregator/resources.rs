@@ -1,4 +1,4 @@
-//! What another server lists at `/apis/GROUP/VERSION`, in the form of aggregated discovery.
+//! Converts an aggregated server's resource list at `/apis/GROUP/VERSION` to the format of aggregated discovery.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subresources_belong_to_their_resource() {
+    fn subresources_are_nested_under_their_resource_in_discovery() {
         let list = json!({"kind": "APIResourceList", "groupVersion": "wardle.example.com/v1", "resources": [
             {"name": "flunders", "singularName": "flunder", "namespaced": true, "kind": "Flunder",
              "verbs": ["get", "list"], "shortNames": ["fl"]},
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn subresources_without_a_parent_get_an_empty_one() {
+    fn subresource_without_a_parent_gets_an_empty_parent_resource() {
         let part = |name: &str| json!({"name": name, "namespaced": true, "kind": "List", "verbs": ["get"]});
         let found = aggregated(
             "g",

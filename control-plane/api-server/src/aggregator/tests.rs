@@ -1,5 +1,5 @@
-//! A whole API server, and another one behind a Service that serves things. Its pod is on a node that this machine has no
-//! other route to than the node's tunnel.
+//! Tests with a whole API server, and an aggregated server behind a Service that serves the resource `things`. The aggregated server's pod
+//! is on a node that is reachable only through the node's tunnel.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ fn thing(name: &str) -> Value {
     json!({"apiVersion": "things.io/v1", "kind": "Thing", "metadata": metadata})
 }
 
-/// The other server's responses. Any other path echoes who asked for it.
+/// Handles a request as the test's aggregated server. An unknown path echoes the requesting user.
 async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let whole = |value: Value| Full::new(Bytes::from(value.to_string())).boxed();
     let path = request.uri().path().to_owned();
@@ -88,7 +88,7 @@ async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallibl
     Ok(response)
 }
 
-/// Starts the other server; returns its address, and the certificate by which it is known.
+/// Starts the test's aggregated server, and returns its address and its certificate.
 async fn other_server() -> (SocketAddr, String) {
     let pair = rcgen::generate_simple_self_signed(vec!["things.default.svc".into()]);
     let pair = pair.expect("a certificate");
@@ -195,7 +195,7 @@ async fn register(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn another_server_serves_its_group() {
+async fn requests_for_an_aggregated_group_reach_its_server() {
     let cluster = Cluster::start().await;
     register(&cluster).await;
 
@@ -249,7 +249,7 @@ async fn another_server_serves_its_group() {
     no_response_ends_a_watch(&cluster).await;
 }
 
-/// Also where the other server lists no objects.
+/// Asserts that no response of the aggregated server ends a watch, not even one that is not a list of objects.
 async fn no_response_ends_a_watch(cluster: &Cluster) {
     for (plural, expect) in [
         ("lists", &["Synced"][..]),
@@ -279,7 +279,7 @@ async fn until_metrics_have(cluster: &Cluster, field: &str) {
 }
 
 #[tokio::test]
-async fn a_group_of_this_server_can_be_taken_over_and_given_back() {
+async fn api_service_can_take_over_a_built_in_group_and_give_it_back() {
     const NAME: &str = "v1beta1.metrics.k8s.io";
     let cluster = Cluster::start().await;
     register(&cluster).await;
@@ -323,7 +323,7 @@ async fn everything_is_listed(cluster: &Cluster) {
 }
 
 #[test]
-fn groups_and_versions_stand_by_their_priorities() {
+fn discovery_orders_groups_and_versions_by_priority() {
     let mut snapshot = Snapshot::default();
     let mut put = |group: &str, version: &str, priority: (i64, i64)| {
         let priority = Priority {

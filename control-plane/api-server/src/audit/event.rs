@@ -62,7 +62,7 @@ impl<'a> From<&'a UserInfo> for User<'a> {
     }
 }
 
-/// What a request is about. Fields that a URL leaves open are filled from the object.
+/// The object that an audited request refers to. Fields that the URL does not give are filled in from the object.
 #[derive(Serialize, Default)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ObjectReference {

@@ -1,4 +1,4 @@
-//! The log's file: one thread writes what comes through a bounded queue, and puts full files aside.
+//! The audit log's file. One thread writes the lines from a bounded queue, and rotates full files.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/plugin/pkg/audit/log`.
 
@@ -20,13 +20,13 @@ use tokio::sync::{mpsc, oneshot};
 use super::webhook::WebhookBackend;
 use super::{AuditConfig, AuditError, ERRORS, EVENTS};
 
-/// Lines that wait for the disk, as in upstream's batch mode.
+/// The maximum number of lines that wait to be written, as in upstream's batch mode.
 const QUEUE_LIMIT: usize = 10_000;
-/// Bytes of lines that wait for the disk. One line may hold a whole list.
+/// The maximum total size of the lines that wait to be written. One line may hold a whole list.
 const QUEUE_BYTES_LIMIT: usize = 64 << 20;
 /// Bytes that are written at once.
 const BATCH_BYTES: usize = 1 << 20;
-/// Lines that follow a write are gathered for this long: to wake the thread for each costs more than to write it.
+/// How long lines are batched after a write, because waking the thread for each line costs more than writing it.
 const BATCH_WAIT: Duration = Duration::from_millis(5);
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -36,11 +36,11 @@ enum Message {
     Flush(oneshot::Sender<()>),
 }
 
-/// The queue's end for those who record. Cheap to clone.
+/// The sending end of the audit log's queue. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Log {
     queue: mpsc::Sender<Message>,
-    /// Of the lines in the queue.
+    /// The total size of the lines in the queue.
     bytes: Arc<AtomicUsize>,
     pub(super) webhook: Option<Arc<WebhookBackend>>,
 }
@@ -72,7 +72,7 @@ impl Log {
         ))
     }
 
-    /// Takes a line with its line feed.
+    /// Queues a line, which must include its line feed.
     pub(super) fn write(&self, line: Vec<u8>) {
         EVENTS.with([]).inc();
         if let Some(webhook) = &self.webhook {
@@ -100,7 +100,7 @@ impl Log {
     }
 }
 
-/// The queue's other end. It outlives the thread that writes, so that a restart after a panic finds the queued lines.
+/// The receiving end of the audit log's queue. It outlives the writer thread, so that a restart after a panic finds the queued lines.
 #[derive(Clone)]
 pub(crate) struct LogWriter {
     state: Arc<Mutex<(mpsc::Receiver<Message>, Output)>>,
@@ -213,7 +213,7 @@ struct LogFile {
     size: u64,
 }
 
-/// For its owner only: it shows what everybody does.
+/// Opens the log file, and returns it with its size. Only its owner may read it, because it shows every user's actions.
 fn open(path: &Path) -> io::Result<(File, u64)> {
     let file = OpenOptions::new()
         .create(true)
@@ -296,7 +296,7 @@ fn parts(path: &Path) -> (String, String) {
     (format!("{}-", text(path.file_stem())), extension)
 }
 
-/// `audit-2026-01-02T03-04-05.678.log`, as upstream names them.
+/// Returns the name of a rotated file in upstream's format, such as `audit-2026-01-02T03-04-05.678.log`.
 fn backup_name(path: &Path, now: Timestamp) -> PathBuf {
     let (stem, extension) = parts(path);
     let time = now.strftime("%Y-%m-%dT%H-%M-%S%.3f");
@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_are_put_aside_and_the_oldest_go() {
+    fn full_log_files_are_rotated_and_the_oldest_are_deleted() {
         let directory = tempfile::tempdir().expect("directory");
         let config = AuditConfig {
             policy_file: None,
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn old_files_have_upstreams_names() {
+    fn rotated_log_files_are_named_as_upstream_does() {
         let time: Timestamp = "2026-01-02T03:04:05.678Z".parse().expect("a time");
         assert_eq!(
             backup_name(Path::new("/a/audit.log"), time),
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compressed_file_is_whole_and_counts_as_a_backup() {
+    fn compressed_log_file_is_complete_and_counts_as_a_backup() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("audit.log");
         let backup = backup_name(&path, Timestamp::now());

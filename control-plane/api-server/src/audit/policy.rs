@@ -16,7 +16,7 @@ use super::AuditError;
 const STANDARD: &str = include_str!("standard_policy.yaml");
 const API_VERSION: &str = "audit.k8s.io/v1";
 
-/// How much is recorded.
+/// The audit level, which determines how much of a request is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(super) enum Level {
     None,
@@ -36,7 +36,7 @@ impl Level {
     }
 }
 
-/// When in the life of a request.
+/// The stage of a request's handling at which an audit event is generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(super) enum Stage {
     RequestReceived,
@@ -56,7 +56,7 @@ impl Stage {
     }
 }
 
-/// What the policy wants of one request.
+/// The audit settings that the policy selects for one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestAuditConfig {
     pub(super) level: Level,
@@ -146,7 +146,7 @@ impl Policy {
         })
     }
 
-    /// What is recorded unless an administrator says otherwise.
+    /// Returns the audit policy that applies unless an administrator configures one.
     pub(super) fn standard() -> Self {
         Self::parse(STANDARD).expect("the policy that is built in is a good one")
     }
@@ -172,7 +172,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// The paths of fields that mean nothing. As upstream, they are no error.
+    /// Returns the paths of the policy's unknown fields. As upstream, they are not an error.
     pub(super) fn unknown_fields(&self) -> Vec<String> {
         let mut paths = Vec::from_iter(
             self.unknown
@@ -194,7 +194,7 @@ impl Policy {
         paths
     }
 
-    /// What is to be recorded of a request; none if nothing is.
+    /// Returns the audit settings for a request, or `None` if the request is not audited.
     pub(super) fn evaluate(
         &self,
         user: Option<&UserInfo>,
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_match_as_upstreams() {
+    fn audit_rules_match_requests_as_upstream_does() {
         let check = |rule: &str, url: &str, expect: bool| {
             let level = evaluate(&one_rule(rule), "alice", &["staff"], Method::GET, url);
             assert_eq!(level == Level::Request, expect, "{rule} {url}");

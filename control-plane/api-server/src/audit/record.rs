@@ -1,5 +1,5 @@
-//! The record of one request: gathers what is known as it goes on, and writes a line at each stage. The last one is
-//! written when the record is dropped, so that a request that is cut off, or panics, is recorded like any other.
+//! The audit record of one request. It gathers data while the request runs, and writes a line at each stage. The last line is written when
+//! the record is dropped, so that an aborted or panicking request is recorded like any other.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/audit.go`.
 
@@ -28,26 +28,27 @@ use crate::endpoints::body::ResponseBody;
 
 /// Bytes of a User-Agent that are kept.
 const USER_AGENT_LIMIT: usize = 1024;
-/// Bytes of a response in pieces (a list) that a line takes: what upstream's `--audit-log-truncate-max-event-size` is by itself.
+/// The maximum size of a streamed response (a list) that an audit line includes. It is the default of upstream's
+/// `--audit-log-truncate-max-event-size`.
 const RESPONSE_BYTES_LIMIT: usize = 10 << 20;
-/// Of a line without objects.
+/// The typical size of an audit line without objects.
 const USUAL_LINE_BYTES: usize = 1024;
-/// Says on an event that its objects were left out.
+/// The annotation that marks an audit event whose objects were left out.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 const MANAGED_FIELDS: &str = "managedFields";
 
-/// A request's head, before it is taken apart.
+/// The head of a request as it was received, before it is parsed.
 pub(crate) struct Received<'a> {
     pub path: &'a str,
     pub query: &'a str,
     pub headers: &'a HeaderMap,
-    /// Whom the connection is with.
+    /// The IP address of the connection's peer.
     pub remote: Option<IpAddr>,
-    /// The caller is a part of this process.
+    /// Whether the caller is a component of this process.
     pub in_process: bool,
 }
 
-/// See the module's documentation.
+/// The audit record of one request. It writes a line at each stage, and the last one when it is dropped.
 pub(crate) struct Record {
     log: Log,
     audit_config: RequestAuditConfig,
@@ -110,7 +111,7 @@ impl Record {
         record
     }
 
-    /// For the response's header `Audit-Id`.
+    /// Returns the value for the response's `Audit-Id` header.
     pub fn id(&self) -> Option<HeaderValue> {
         let mut id = HeaderValue::from_str(&self.id).ok()?;
         // It never repeats: this keeps it out of HTTP/2's table of headers, where it would displace those that do.
@@ -134,7 +135,7 @@ impl Record {
             .insert("authorization.k8s.io/reason", decision.reason.clone());
     }
 
-    /// Takes over what is noted while the request goes on, also if it is cut off.
+    /// Attaches the request's recorder, so that its annotations are logged even if the request is aborted.
     pub fn track(&mut self, recorder: Arc<RequestRecorder>) {
         recorder.audit(match self.audit_config.level {
             Level::Request | Level::RequestResponse => AuditLevel::Request,
@@ -143,19 +144,19 @@ impl Record {
         self.recorder = recorder;
     }
 
-    /// Takes from a request's body what the policy wants. `parse` turns it into JSON.
+    /// Records as much of the request body as the policy requires. `parse` converts the body to JSON.
     pub fn set_request_body(&mut self, body: &Bytes, parse: impl FnOnce(&Bytes) -> Option<Value>) {
         if self.audit_config.level >= Level::Request && !body.is_empty() {
             self.request = parse(body).map(|object| self.without_managed_fields(object));
         }
     }
 
-    /// Whether the policy wants what is answered, too.
+    /// Returns whether the policy also requires the response body.
     pub fn wants_response(&self) -> bool {
         self.audit_config.level == Level::RequestResponse
     }
 
-    /// Takes the outcome; the record of a stream ends with the stream.
+    /// Records the request's outcome. The record of a streaming response ends when the stream does.
     pub fn conclude(mut self: Box<Self>, outcome: &mut Result<Response, Status>, is_stream: bool) {
         self.set_response(outcome);
         if !is_stream {
@@ -174,7 +175,7 @@ impl Record {
         };
     }
 
-    /// A response that is a list is gathered if the policy wants it whole, and it is not too large for a line.
+    /// Records the response. A streamed list is buffered if the policy requires the body and the list is not too large for a line.
     fn set_response(&mut self, outcome: &mut Result<Response, Status>) {
         let whole = self.wants_response();
         match outcome {
@@ -221,7 +222,8 @@ impl Record {
         }
     }
 
-    /// What the URL does not say (the name of a new object, its uid), unless it is known already.
+    /// Fills in the parts of the object reference that the URL does not give (the name of a new object, its uid), unless they are already
+    /// known.
     fn complete_reference(&mut self, [name, uid, version]: [String; 3]) {
         let Some(object) = &mut self.object else {
             return;
@@ -305,7 +307,7 @@ impl Drop for Record {
     }
 }
 
-/// A response's body, which may be protobuf; of that nothing but the metadata unless the `whole` is wanted.
+/// Converts a response body from protobuf to JSON if needed. Of a protobuf body, only the metadata is decoded unless `whole` is set.
 fn as_json(body: &Bytes, whole: bool) -> Bytes {
     if !is_protobuf(body) {
         return body.clone();
@@ -335,7 +337,7 @@ fn user_agent(headers: &HeaderMap) -> String {
     }
 }
 
-/// Whom proxies say that they forward for, then whom the connection is with.
+/// Returns the client addresses that proxies report in headers, followed by the address of the connection's peer.
 fn source_ips(headers: &HeaderMap, remote: Option<IpAddr>) -> Vec<String> {
     let address = |text: &str| text.trim().parse::<IpAddr>().ok();
     let header = |name: &str| headers.get(name).and_then(|v| v.to_str().ok());

@@ -1,4 +1,4 @@
-//! The log of a whole API server: what stands in the file after requests of several kinds.
+//! Tests the audit log of a whole API server: the content of the file after several kinds of requests.
 
 use std::path::Path;
 
@@ -74,7 +74,7 @@ fn create(auditor: &Auditor) {
 }
 
 #[tokio::test]
-async fn events_have_upstreams_shape() {
+async fn audit_events_have_the_same_shape_as_upstream() {
     let directory = tempfile::tempdir().expect("directory");
     let auditor = auditor(
         directory.path(),
@@ -125,7 +125,7 @@ async fn protobuf_responses_are_logged_like_others() {
 }
 
 #[tokio::test]
-async fn levels_and_stages_are_the_policys() {
+async fn audit_levels_and_stages_follow_the_policy() {
     let directory = tempfile::tempdir().expect("directory");
     let auditor = auditor(
         directory.path(),
@@ -168,7 +168,7 @@ async fn levels_and_stages_are_the_policys() {
 }
 
 #[tokio::test]
-async fn a_list_that_is_too_large_for_a_line_is_left_out_of_it() {
+async fn list_response_that_is_too_large_is_omitted_from_the_audit_event() {
     let directory = tempfile::tempdir().expect("directory");
     let auditor = auditor(directory.path(), "[{level: RequestResponse}]");
     for (megabytes, recorded) in [(1, true), (11, false)] {
@@ -194,7 +194,7 @@ async fn a_list_that_is_too_large_for_a_line_is_left_out_of_it() {
 }
 
 #[tokio::test]
-async fn a_streams_record_ends_with_it() {
+async fn audit_record_of_a_stream_completes_when_the_stream_ends() {
     let directory = tempfile::tempdir().expect("directory");
     let auditor = auditor(directory.path(), "[{level: Metadata}]");
     let record = begin(&auditor, Method::GET, "/api/v1/watch/pods").expect("wanted");
@@ -211,7 +211,7 @@ async fn a_streams_record_ends_with_it() {
 }
 
 #[test]
-fn a_policy_that_is_not_there_is_an_error() {
+fn missing_audit_policy_file_is_an_error() {
     let config = AuditConfig {
         policy_file: Some("/nowhere/policy.yaml".into()),
         path: "-".into(),
@@ -231,7 +231,7 @@ fn a_policy_that_is_not_there_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_create_names_the_stored_object_or_else_the_decoded_one() {
+async fn audit_event_of_a_create_names_the_stored_object_or_else_the_decoded_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let auditor = auditor(
         directory.path(),

@@ -19,11 +19,11 @@ use webhook_client::{CallError, Webhook};
 use super::ERRORS;
 
 const BUFFER_BYTES_LIMIT: usize = 64 << 20;
-/// A batch ends with the event that takes it beyond this.
+/// The size limit of a batch. The event that exceeds it is the last one in the batch.
 const BATCH_BYTES: usize = 4 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest wait, whatever is configured.
+/// The lower bound of every wait, regardless of the configuration.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 const LIST_HEAD: &[u8] =
     br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
@@ -31,11 +31,11 @@ const LIST_HEAD: &[u8] =
 #[derive(Clone, Debug)]
 pub struct AuditWebhookConfig {
     pub webhook: Webhook,
-    /// Events that wait; further ones are dropped and counted.
+    /// The maximum number of buffered events. Further events are dropped and counted.
     pub buffer_size: usize,
     pub max_batch_size: usize,
     pub max_batch_wait: Duration,
-    /// The wait after a failure.
+    /// The delay before a failed batch is retried.
     pub backoff: Duration,
 }
 
@@ -76,7 +76,7 @@ impl WebhookBackend {
         }
     }
 
-    /// Sends until `stop`, and then what is left.
+    /// Sends audit events until `stop` is cancelled, and then flushes the buffer.
     pub async fn run(self: Arc<Self>, health: Health, task: Check, stop: CancellationToken) {
         let fix = "check the webhook and its kubeconfig; apiserver_audit_error_total counts the events that were dropped";
         let check = health.check("audit-webhook", fix);

@@ -1,5 +1,5 @@
-//! What every cluster has from its first moment: namespaces, priority classes, the service network, the `kubernetes`
-//! Service. Made at every start where it is missing.
+//! The bootstrap objects of every cluster: namespaces, priority classes, the service network and the `kubernetes` Service. Missing ones are
+//! created at every start.
 //!
 //! Upstream: `pkg/controlplane/controller/systemnamespaces`.
 
@@ -16,10 +16,11 @@ use crate::handlers::{Core, allocation};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
-/// Makes what is missing.
+/// Creates the bootstrap objects that are missing.
 ///
 /// # Errors
-/// What the first refused write says.
+///
+/// Returns the error of the first rejected write.
 pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     let backend = crate::loopback::Loopback::default();
     backend.fill(core.clone());
@@ -44,7 +45,8 @@ pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Where the first API server is found under the Service `kubernetes`; later ones, and changes, are for whoever leads.
+/// Returns the initial endpoints of the `kubernetes` Service, which point to this API server. The leader adds later servers and makes later
+/// changes.
 fn own_endpoints(core: &Core) -> Vec<(&'static str, Value)> {
     let address = core.settings.advertise_address;
     if address.ip().is_loopback() || address.ip().is_unspecified() {
@@ -82,7 +84,7 @@ fn own_endpoints(core: &Core) -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// A read costs the store less than a create that fails.
+/// Returns whether the object at `path` exists. A read costs the store less than a create that fails.
 async fn exists(backend: &impl Backend, path: &str) -> Result<bool, Status> {
     match write(backend, Verb::Get, path.to_owned(), &Value::Null).await {
         Ok(()) => Ok(true),

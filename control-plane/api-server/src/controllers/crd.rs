@@ -1,7 +1,7 @@
-//! Watches CRDs: each change yields a new snapshot of the registry.
+//! Watches CRDs, and publishes a new snapshot of the registry on each change.
 //!
-//! `status` gives a CRD its conditions and `finalizer` removes the objects of one that is deleted. Every server does both:
-//! each write names the revision that it is based on, so that of two only one succeeds.
+//! `status` sets a CRD's conditions, and `finalizer` removes the objects of a deleted CRD. Every server does both: each write is
+//! conditional on the revision that it is based on, so only one of two competing writes succeeds.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller`.
 
@@ -30,7 +30,7 @@ use status::StatusUpdate;
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// The newest state of CRDs; none of those that are gone.
+/// The latest state of each changed CRD, by name. `None` stands for a deleted CRD.
 type Changes = BTreeMap<Arc<str>, Option<Arc<CachedObject>>>;
 
 /// Keeps the registry in sync with the CRDs.
@@ -42,12 +42,12 @@ pub(crate) struct CrdController {
     watch: Watch,
     /// CRDs to retire once the next snapshot is published.
     ending: Vec<Arc<CrdInfo>>,
-    /// CRDs whose objects are being removed.
+    /// The tasks that remove the objects of terminating CRDs, by CRD name.
     finalizers: BTreeMap<Arc<str>, JoinHandle<()>>,
 }
 
 impl CrdController {
-    /// `built_in` is served whatever CRDs say.
+    /// Creates the CRD controller. The `built_in` resources are served regardless of CRDs.
     pub fn new(core: Arc<Core>, backend: Arc<dyn Backend>, built_in: Vec<Arc<Resource>>) -> Self {
         Self {
             watch: everything(&core),
@@ -60,7 +60,7 @@ impl CrdController {
         }
     }
 
-    /// Runs until `stop`.
+    /// Runs the CRD controller until `stop` is cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         loop {
             let goes_on = tokio::select! {
@@ -158,10 +158,10 @@ fn everything(core: &Core) -> Watch {
     cache.watch_from_now(Arc::new(Scope::everything()), true)
 }
 
-/// What came of changes.
+/// The result of processing a batch of CRD changes.
 struct Synced {
     crds: Crds,
-    /// What counts no longer.
+    /// The CRD definitions that are no longer in effect.
     ended: Vec<Arc<CrdInfo>>,
     decisions: Vec<StatusUpdate>,
 }
@@ -213,7 +213,8 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
     }
 }
 
-/// Whatever is in the store, the server starts and serves the rest.
+/// Runs `work` for one CRD, and logs a panic instead of propagating it, so that no stored CRD keeps the server from starting and serving
+/// the rest.
 fn guarded<T>(name: &str, work: impl FnOnce() -> Option<T>) -> Option<T> {
     let done = catch_unwind(AssertUnwindSafe(work));
     done.unwrap_or_else(|_| {
@@ -222,10 +223,10 @@ fn guarded<T>(name: &str, work: impl FnOnce() -> Option<T>) -> Option<T> {
     })
 }
 
-/// The status that a CRD should have, if it has another one.
+/// Returns the status that a CRD should have, if that differs from its current status.
 ///
-/// Of several that nobody has decided about, the one that changed first chooses its names first, on every server: the others
-/// wait for that decision where they want the same.
+/// Among CRDs whose names are not decided yet, the one that changed first gets its names first, on every server. A later CRD that wants the
+/// same names waits for that decision.
 fn decide(crds: &Crds, name: &Arc<str>) -> Option<StatusUpdate> {
     let crd = crds.get(name)?;
     let object = crd.object.parse();

@@ -20,16 +20,16 @@ use crate::registry::conditions;
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const LEVELS: &str = "prioritylevelconfigurations";
 const SCHEMAS: &str = "flowschemas";
-/// The field managers of the default objects, and of the status.
+/// The field manager of the default flow control objects.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 /// How often the defaults are restored, and failed writes repeated.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// The pause after a round of writes: servers whose caches differ must not fight at full speed.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// A webhook or a full disk may hold up the first writes, but not the server.
+/// How long startup waits for the first writes. A webhook or a full disk may block them, but must not block the server.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Changes that are handled as one.
+/// The maximum number of changes that are processed in one batch.
 const BATCH_LIMIT: usize = 1024;
 
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl Controller {
         }
     }
 
-    /// One round of everything, before the first client is served.
+    /// Restores the default objects, writes the schemas' status and configures flow control once, before the first client is served.
     pub async fn start(&self) {
         let writes = async {
             self.restore_defaults().await;
@@ -60,7 +60,7 @@ impl Controller {
         self.configure();
     }
 
-    /// Three loops, so that a write that hangs delays no configuration.
+    /// Runs configuration, borrowing and writes in three separate loops, so that a hanging write does not delay the configuration.
     pub async fn run(self) {
         let (Ok(mut for_config), Ok(mut for_status)) = (self.changes(), self.changes()) else {
             return;
@@ -148,7 +148,8 @@ impl Controller {
         join_all(writes).await;
     }
 
-    /// Every API server makes the same writes; one that comes second has nothing left to do.
+    /// Writes a flow control object. Every API server makes the same writes, so 404 and 409 only mean that another server was first, and
+    /// are ignored.
     async fn write(&self, verb: Verb, path: String, manager: &str, body: Value) {
         let url = format!("/apis/{GROUP}/v1/{path}?fieldManager={manager}");
         let written = self

@@ -1,5 +1,4 @@
-//! What a response's body is made of: bytes, a list streamed from shared objects, pieces made on demand, or a stream without
-//! end.
+//! The forms of a response body: bytes, a list streamed from shared objects, chunks that are produced on demand, or an endless stream.
 
 mod incoming;
 mod items;
@@ -21,23 +20,23 @@ pub(crate) use items::Items;
 pub(crate) use list::ListBody;
 pub(crate) use request::{BODY_BYTES_LIMIT, RequestBody};
 
-/// How long a client may take for one piece of a response, mostly some ten kilobytes. Then the response breaks off.
+/// How long a client may take to read one chunk of a response, typically some tens of kilobytes, before the response is aborted.
 pub(crate) const UNREAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What callers in the process take of another server's response,
+/// The maximum size of another server's response that an in-process caller reads.
 const FOREIGN_BYTES_LIMIT: usize = 256 << 20;
-/// and how long that server may be silent meanwhile.
+/// How long another server may send nothing while an in-process caller reads its response.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why.
+/// Returns the error for a response that is aborted because its client does not read.
 fn unread() -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::TimedOut, "the client does not read")
 }
 
-/// Pieces of a body; an error breaks the connection off.
+/// A stream of body chunks. An error aborts the connection.
 pub(crate) type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, std::io::Error>> + Send>>;
 
-/// Pieces of a body that ends, each made when it is asked for; to make one may take a few milliseconds.
+/// The chunks of a finite body, each produced on demand. Producing one may take a few milliseconds.
 pub(crate) type Pieces = Box<dyn Iterator<Item = Result<Bytes, std::io::Error>> + Send>;
 
 /// The body of a response.
@@ -55,18 +54,20 @@ impl Default for ResponseBody {
 }
 
 impl ResponseBody {
-    /// The whole body; for callers in the process, which ask for nothing endless.
+    /// Collects the whole body, for in-process callers, which request no endless streams.
     ///
     /// # Errors
-    /// Where it breaks off, and for another server's that is too large or does not go on.
+    ///
+    /// Fails if the body is aborted, or if another server's body is too large or stalls.
     pub async fn collect(self) -> Result<Bytes, Status> {
         self.collect_within(FOREIGN_BYTES_LIMIT).await
     }
 
-    /// The whole body, of which another server may send so many bytes.
+    /// Collects the whole body, and accepts at most `limit` bytes from another server.
     ///
     /// # Errors
-    /// As [`AnswerBody::collect`].
+    ///
+    /// Fails in the same cases as [`ResponseBody::collect`].
     pub async fn collect_within(self, limit: usize) -> Result<Bytes, Status> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
@@ -78,7 +79,7 @@ impl ResponseBody {
         }
     }
 
-    /// The same body in one piece, if it ends within so many bytes.
+    /// Buffers a chunked body into one piece if it has at most `limit` bytes. A larger body stays chunked.
     pub fn gathered(self, limit: usize) -> Self {
         match self {
             Self::List(list) if list.remaining() <= limit as u64 => Self::Bytes(list.into_bytes()),
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_body_is_gathered_up_to_a_limit_and_whole_in_any_case() {
+    async fn body_is_buffered_only_up_to_the_limit_and_stays_complete_either_way() {
         for (limit, in_one_piece) in [(5, false), (6, true)] {
             let pieces = ["ab", "cd", "ef"].map(|piece| Ok(Bytes::from(piece)));
             let body = ResponseBody::Pieces(Box::new(pieces.into_iter())).gathered(limit);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn other_servers_may_neither_go_on_nor_wait_for_ever() {
+    async fn collecting_an_endless_or_stalled_remote_body_fails() {
         let piece = || Ok(Bytes::from("ab"));
         let endless = futures::stream::repeat_with(piece).boxed();
         let silent = futures::stream::iter([piece()]).chain(futures::stream::pending());

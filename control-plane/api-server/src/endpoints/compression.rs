@@ -11,7 +11,7 @@ use self::gzip::Gzip;
 use crate::endpoints::Response;
 use crate::endpoints::body::{Pieces, ResponseBody};
 
-/// Responses below this are not worth it; the bound is Kubernetes'.
+/// The smallest response that is worth compressing. The threshold is that of Kubernetes.
 const SMALLEST_BYTES: u64 = 128 << 10;
 
 pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_weight_of_zero_declines_gzip() {
+    fn accept_encoding_with_a_weight_of_zero_disables_gzip() {
         for (header, expected) in [
             ("gzip", true),
             ("deflate, gzip;q=0.5", true),

@@ -1,5 +1,5 @@
-//! What lasts as long as a connection: its slot among all connections, and the seats of streams that took it over. It goes
-//! with the socket, not with the task that speaks HTTP on it: `exec` and `port-forward` go on when that has ended.
+//! The resources that are held for the life of a connection: its slot in the connection limit, and the seat of a stream that has upgraded
+//! it. They are tied to the socket and not to its HTTP task, because `exec` and `port-forward` outlive that task.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,7 @@ use component_metrics::{Gauge, GaugeGuard};
 use flow_control::StreamSeat;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Kept by the socket; requests get a clone.
+/// Holds a connection's permits. The socket owns it, and each request gets a clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionGuard(Arc<Permits>);
 
@@ -32,7 +32,7 @@ impl ConnectionGuard {
         let _ = self.0.counted.set(open);
     }
 
-    /// Keeps the seat of the stream that the connection is from now on: there is one at most.
+    /// Holds the seat of the stream that has upgraded the connection. A connection has at most one such stream.
     pub fn keep(&self, seat: StreamSeat) {
         let _ = self.0.taken_over.set(seat);
     }

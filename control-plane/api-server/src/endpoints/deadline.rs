@@ -1,4 +1,4 @@
-//! When a request that is no stream ends at the latest: after a minute, or sooner by its `timeout` parameter.
+//! The deadline of a non-streaming request: one minute, or less if its `timeout` parameter says so.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/request_deadline.go`.
 
@@ -30,10 +30,11 @@ pub(crate) fn of(timeout: &str) -> Result<Instant, Status> {
     Ok(Instant::now() + timeout)
 }
 
-/// The time that is left.
+/// Returns the time until the deadline.
 ///
 /// # Errors
-/// 504 where there is none.
+///
+/// Returns 504 if the deadline has passed.
 pub(crate) fn left(deadline: Instant) -> Result<Duration, Status> {
     let left = deadline.checked_duration_since(Instant::now());
     left.filter(|left| !left.is_zero()).ok_or_else(timed_out)

@@ -17,15 +17,16 @@ use crate::registry::types::Types;
 
 /// The kind of object that a body should hold.
 pub(crate) struct Expected<'a> {
-    /// `v1`, `apps/v1`.
+    /// The expected `apiVersion`, such as `v1` or `apps/v1`.
     pub api_version: &'a str,
     pub kind: &'a str,
 }
 
-/// Parses a body by its content type into a value; duplicate fields are reported.
+/// Parses a body according to its content type, and reports duplicate fields.
 ///
 /// # Errors
-/// 415 for other formats, 400 for what does not parse.
+///
+/// Returns 415 for an unsupported format, and 400 for a body that does not parse.
 pub(crate) fn parse(
     content_type: &str,
     body: &[u8],
@@ -58,7 +59,7 @@ pub(crate) fn parse(
     }
 }
 
-/// A body that does not even say what it is; `error` is what Go's decoder says of it.
+/// Builds the 400 status for a body whose kind cannot be determined. `error` is the message of Go's decoder.
 fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
     const SUMMARY_BYTES: usize = 30;
     let start = &body[..body.len().min(SUMMARY_BYTES)];
@@ -76,7 +77,7 @@ fn unrecognized(kind: &str, error: &str, body: &[u8]) -> Status {
     ))
 }
 
-/// What Go's decoder says of a body that does not state a kind: that is no object, or whose `apiVersion` or `kind` is no text.
+/// Returns the message of Go's decoder if the body is not an object, or if its `apiVersion` or `kind` is not a string.
 fn misstated(value: &Value) -> Option<String> {
     const STATED: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
     let Value::Object(map) = value else {
@@ -94,10 +95,11 @@ fn misstated(value: &Value) -> Option<String> {
     ))
 }
 
-/// Decodes the body of a write of `resource`.
+/// Decodes the body of a write to `resource`.
 ///
 /// # Errors
-/// 400 or 415 for bodies that are no such object; with `fieldValidation=Strict` also for fields that it does not have.
+///
+/// Returns 400 or 415 if the body is not an object of that resource, and with `fieldValidation=Strict` also if it has unknown fields.
 pub(crate) fn object(
     cx: &Context,
     resource: &Resource,
@@ -135,7 +137,7 @@ pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<Str
     complete_or(resource, value, |error| malformed(resource, error))
 }
 
-/// As [`complete`], for the result of a server-side apply: a custom resource keeps its nulls.
+/// Checks and defaults the result of a server-side apply, like [`complete`], except that a custom resource keeps its nulls.
 pub(crate) fn complete_applied(
     resource: &Resource,
     value: &mut Value,
@@ -156,7 +158,7 @@ fn malformed(resource: &Resource, error: &DecodeError) -> Status {
     not_handled(&expected, &error.to_string())
 }
 
-/// As [`complete`], with the caller's own error for a value that does not fit its type.
+/// Checks and defaults a value like [`complete`], but `refuse` builds the error for a value that does not fit its type.
 pub(crate) fn complete_or(
     resource: &Resource,
     value: &mut Value,
@@ -165,7 +167,7 @@ pub(crate) fn complete_or(
     complete_telling(resource, value, &mut Vec::new(), refuse)
 }
 
-/// As [`complete_or`]; also returns which empty lists and maps the value is without now.
+/// Checks and defaults a value like [`complete_or`], and also reports in `empty` the empty lists and maps that it has dropped.
 pub(crate) fn complete_telling(
     resource: &Resource,
     value: &mut Value,
@@ -184,7 +186,7 @@ pub(crate) fn complete_telling(
     Ok(found)
 }
 
-/// Warns of, refuses, or ignores fields that a type does not have.
+/// Warns about unknown fields, rejects them or ignores them, according to `validation`.
 pub(crate) fn report(
     cx: &Context,
     validation: FieldValidation,
@@ -211,7 +213,7 @@ fn not_handled(expected: &Expected<'_>, why: &str) -> Status {
     ))
 }
 
-/// Sees that the object says what it is, and that it is what the URL says.
+/// Ensures that the object has an `apiVersion` and a `kind`, and that they match the URL.
 pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
     let Some(map) = value.as_object_mut() else {
         let why = misstated(value).unwrap_or_default();
@@ -269,7 +271,7 @@ fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
     ))
 }
 
-/// Upstream's package of a built-in kind; none for what no built-in API has in that version.
+/// Returns the name of upstream's Go package for a built-in kind, or `None` if no built-in API has the kind in that version.
 fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
     let (group, version) = stated
         .api_version
@@ -303,7 +305,7 @@ mod tests {
     };
 
     #[test]
-    fn another_kind_is_refused_in_upstreams_words() {
+    fn body_of_another_kind_is_rejected_with_the_upstream_message() {
         for (mut object, expected) in [
             (json!({}), None),
             (json!({"apiVersion": "v1", "kind": "Pod"}), None),
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_states_no_kind_is_shown() {
+    fn error_for_a_body_without_a_readable_kind_quotes_its_start() {
         let body = br#"{"apiVersion": 5, "kind": "Job", "metadata": {}}"#;
         let refused = parse("application/json", body, &POD).expect_err("no version");
         assert_eq!(

@@ -1,8 +1,9 @@
-//! A thread pool for heavy work: what holds a processor for more than a few milliseconds runs here, on threads of its own, so
-//! that it never stands before small requests in the line of those that serve everybody.
+//! A thread pool for heavy work. Work that occupies a processor for more than a few milliseconds runs here, so that it never queues ahead
+//! of small requests on the main runtime.
 //!
-//! The system gives these threads what the others leave over. A request is sent here whole, by a cheap estimate made
-//! before it begins (`handlers::work_estimator`) or by what its like has cost ([`costs`]): no verb, plugin or rule needs to know.
+//! These threads get the processor time that the others leave. A request is sent here as a whole, based on a cheap estimate before it
+//! starts (`handlers::work_estimator`) or on the cost of similar requests ([`costs`]), so no verb, plugin or rule needs to know about the
+//! pool.
 
 mod costs;
 
@@ -21,30 +22,32 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::endpoints::body::{ByteStream, UNREAD_TIMEOUT};
 use costs::Costs;
 
-/// Heavy requests that run at once, for each processor: some of them wait for the store. Bounds the memory that they
-/// take together.
+/// The number of heavy requests that run at once per processor, given that some of them wait for the store. It bounds their total memory.
 const RUNNING_PER_PROCESSOR: usize = 2;
-/// Heavy requests that wait for a webhook, with their objects in memory; one flow gets half.
+/// The maximum number of heavy requests that wait for a webhook with their objects in memory. One flow may take half of them.
 const RELEASED_LIMIT: usize = 64;
-/// How much these threads stand back behind others (`nice`): enough that small requests go first, not so much that a lock
-/// held here is held for long.
+/// The `nice` value of the heavy work threads: high enough that small requests go first, and low enough that a lock held by such a thread
+/// is released soon.
 const NICENESS: i32 = 5;
 
 thread_local! {
     static IS_HEAVY_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The threads for heavy work, and the line before them.
+/// The thread pool for heavy work, and its queue.
 pub(crate) struct HeavyWork {
-    /// There until it is dropped.
+    /// The pool's runtime. It is `None` only while the pool is being dropped.
     runtime: Option<Runtime>,
     seats: WorkerSeats,
     pub costs: Costs,
 }
 
 impl HeavyWork {
+    /// Starts the thread pool.
+    ///
     /// # Errors
-    /// When the system gives no threads.
+    ///
+    /// Fails if the system cannot create threads.
     pub fn start() -> std::io::Result<Self> {
         let processors = available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
@@ -64,10 +67,11 @@ impl HeavyWork {
         })
     }
 
-    /// Runs `work` here. Who drops the call ends it, and gives up its position in the queue.
+    /// Runs `work` on the pool. Dropping the returned future cancels the work, and gives up its place in the queue.
     ///
     /// # Errors
-    /// 429 with `Retry-After` where too many wait; else what the work says.
+    ///
+    /// Returns 429 with `Retry-After` if the queue is full, and otherwise the error of `work`.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
@@ -100,8 +104,8 @@ impl HeavyWork {
         self.seats.waiting()
     }
 
-    /// The same stream, whose pieces are made here, one ahead of what its reader has taken. It breaks off when nobody
-    /// reads.
+    /// Wraps a stream so that its chunks are produced on the pool, one ahead of the reader. The stream is aborted if the reader stops
+    /// reading.
     pub fn stream(
         &self,
         mut source: impl Stream<Item = std::io::Result<Bytes>> + Send + Unpin + 'static,

@@ -11,10 +11,11 @@ use crate::storage::scope::{Keys, ReadRevision, Scope};
 use crate::storage::selection::Selection;
 
 impl Context {
-    /// What a list, a watch or a delete of a collection is about.
+    /// Returns the scope of a list, a watch or a deletecollection.
     ///
     /// # Errors
-    /// 400 or 422 for parameters that mean nothing, or that the kind does not know.
+    ///
+    /// Returns 400 or 422 for parameters that are invalid or that the kind does not support.
     pub fn scope(&self, resource: &Resource) -> Result<Scope, Status> {
         let (info, query) = (&self.info, &self.query);
         let is_watch = info.verb == "watch";

@@ -1,4 +1,4 @@
-//! A request and its response, as the pipeline hands them around: HTTP's terms without a connection.
+//! The request and response types of the pipeline, which follow HTTP but are not tied to a connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::endpoints::negotiation::Accepted;
 use crate::endpoints::options::Query;
 use crate::endpoints::origin::{Origin, Undo};
 
-/// A request before anything is known of it but its head.
+/// A request of which only the head is known so far.
 pub(crate) struct Request {
     pub method: Method,
     pub path: String,
-    /// Raw, without the question mark.
+    /// The raw query string, without the question mark.
     pub query: String,
     pub headers: HeaderMap,
     pub body: RequestBody,
     pub peer: Option<PeerCertificates>,
-    /// Whom the connection is with; none for callers in the process.
+    /// The IP address of the connection's peer, or `None` for in-process callers.
     pub remote: Option<IpAddr>,
     pub connection: Option<ConnectionGuard>,
     /// The user, where the caller is in the process or was authenticated before.
@@ -38,7 +38,7 @@ pub(crate) struct Request {
     pub undo: Option<Arc<Undo>>,
 }
 
-/// What the verbs know of the request that they serve.
+/// The parsed request, as the verb handlers see it.
 pub(crate) struct Context {
     pub info: RequestInfo,
     pub method: Method,
@@ -61,7 +61,7 @@ impl Context {
         self.recorder.warn(sentence);
     }
 
-    /// The same request, as if it were about something else: for old routes that mean new ones.
+    /// Returns a copy of the context with another target, for legacy routes that map to new ones.
     pub fn about(&self, info: RequestInfo) -> Self {
         Self {
             info,
@@ -87,7 +87,7 @@ impl Context {
     }
 }
 
-/// A response.
+/// A response of the API server.
 pub(crate) struct Response {
     pub status: StatusCode,
     pub headers: HeaderMap,

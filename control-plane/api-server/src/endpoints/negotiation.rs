@@ -1,7 +1,7 @@
-//! What form of response a client accepts: JSON, YAML or protobuf; the object itself, a Table, or metadata alone.
+//! Content negotiation: whether a client gets JSON, YAML or protobuf, and the object itself, a Table or only metadata.
 //!
-//! What has no protobuf form (Tables, discovery in one document, custom resources) is passed over in that list, so that a
-//! client that names JSON behind it gets JSON.
+//! For responses without a protobuf form (Tables, aggregated discovery, custom resources), protobuf is skipped in the `Accept` list, so
+//! that a client that also lists JSON gets JSON.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/negotiation`.
 
@@ -9,7 +9,7 @@ use api_machinery::{PROTOBUF_MEDIA_TYPE, Status};
 use http::HeaderMap;
 use http::header::ACCEPT;
 
-/// How the response is written.
+/// The serialization format of a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Format {
     #[default]
@@ -18,7 +18,7 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-/// What is written.
+/// The representation of a response: the object itself, a Table, only metadata, or aggregated discovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Shape {
     #[default]
@@ -31,20 +31,20 @@ pub(crate) enum Shape {
     Discovery(&'static str),
 }
 
-/// One form of response.
+/// A format and representation of the response that the client accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Accepted {
     pub format: Format,
     pub shape: Shape,
 }
 
-/// What can be given, and what is understood in bodies.
+/// The media types that are supported in responses and in request bodies.
 const FORMATS: [&str; 3] = ["application/json", "application/yaml", PROTOBUF_MEDIA_TYPE];
 
-/// Which forms the response to a request has beside JSON and YAML.
+/// The forms that a request's response supports in addition to JSON and YAML.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offered {
-    /// Objects themselves in protobuf.
+    /// Whether the objects themselves are available in protobuf.
     pub protobuf: bool,
     pub table: bool,
 }
@@ -57,10 +57,11 @@ impl Offered {
 }
 
 impl Accepted {
-    /// The first form of the `Accept` header, by quality, that can be given; JSON where there is no header.
+    /// Selects the first supported form in the `Accept` header, in order of quality. Without the header, it selects JSON.
     ///
     /// # Errors
-    /// 406 where none can.
+    ///
+    /// Returns 406 if no accepted form is supported.
     pub fn of(headers: &HeaderMap, offered: Offered) -> Result<Self, Status> {
         let has_form = |accepted: &Self| match (accepted.format, accepted.shape) {
             (Format::Protobuf, Shape::Object) => offered.protobuf,
@@ -71,7 +72,7 @@ impl Accepted {
         Self::first(headers, has_form).ok_or_else(|| Status::not_acceptable(&FORMATS))
     }
 
-    /// The format of rejections, which have no other shape; JSON for clients that accept nothing that can be given.
+    /// Returns the format for error responses, which have only one representation. It is JSON if the client accepts no supported format.
     pub fn of_errors(headers: &HeaderMap) -> Format {
         let is_plain = |accepted: &Self| accepted.shape == Shape::Object;
         Self::first(headers, is_plain).unwrap_or_default().format
@@ -144,7 +145,7 @@ fn quality(clause: &str) -> f32 {
     q.and_then(|q| q.parse().ok()).unwrap_or(1.0)
 }
 
-/// How a request's body is written.
+/// The serialization format of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BodyFormat {
     Json,
@@ -152,10 +153,11 @@ pub(crate) enum BodyFormat {
     Protobuf,
 }
 
-/// The format of a body that holds an object.
+/// Returns the format of a request body that holds an object.
 ///
 /// # Errors
-/// 415 for CBOR and what nobody knows.
+///
+/// Returns 415 for CBOR and for unknown media types.
 pub(crate) fn body_format(content_type: &str) -> Result<BodyFormat, Status> {
     match media_type(content_type) {
         "" | "application/json" | "*/*" => Ok(BodyFormat::Json),
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_possible_form_wins() {
+    fn first_supported_form_in_the_accept_header_wins() {
         check("application/json", true, Ok((Format::Json, Shape::Object)));
         check("application/yaml", false, Ok((Format::Yaml, Shape::Object)));
         check(
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_table_is_given_in_the_next_form() {
+    fn kind_without_a_table_falls_back_to_the_next_accepted_form() {
         const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
         let offered = Offered {
             table: false,
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn protobuf_is_given_where_there_is_such_a_form() {
+    fn protobuf_is_served_only_for_responses_that_support_it() {
         const ALONE: &str = "application/vnd.kubernetes.protobuf";
         let or_json = format!("{ALONE},application/json");
         let watch = format!("{ALONE};stream=watch");

@@ -20,7 +20,7 @@ pub(crate) enum FieldValidation {
     Strict,
 }
 
-/// How a list's resourceVersion is meant.
+/// A list's `resourceVersionMatch`, which says how its resourceVersion is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VersionMatch {
     Exact,
@@ -41,9 +41,9 @@ pub(crate) struct Query {
     pub resource_version: String,
     pub resource_version_match: String,
     pub include_object: String,
-    /// From [`is_pretty`].
+    /// Whether JSON output is indented, as decided by [`is_pretty`].
     pub pretty: bool,
-    /// A duration as Go writes it, not yet checked.
+    /// The `timeout` parameter, a Go duration that is not validated yet.
     pub timeout: String,
     pub dry_run: Vec<String>,
     pub field_manager: String,
@@ -54,7 +54,7 @@ pub(crate) struct Query {
     pub orphan_dependents: Option<bool>,
 }
 
-/// Whether JSON is indented: as `pretty` says, and otherwise for programs that show it to people.
+/// Returns whether to indent JSON: according to the `pretty` parameter, or else if the client is a program that shows JSON to people.
 pub(crate) fn is_pretty(raw: &str, headers: &HeaderMap) -> bool {
     const AGENTS: [&[u8]; 3] = [b"curl", b"Wget", b"Mozilla/5.0"];
     if raw.contains("pretty")
@@ -81,10 +81,11 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<Option<T>, Status> {
 }
 
 impl Query {
-    /// Of a raw query string.
+    /// Parses a raw query string.
     ///
     /// # Errors
-    /// 400 where a number is none.
+    ///
+    /// Returns 400 if a numeric parameter is not a number.
     pub fn parse(raw: &str) -> Result<Self, Status> {
         let mut query = Self::default();
         let mut seen = Vec::new();
@@ -129,18 +130,20 @@ impl Query {
         Ok(query)
     }
 
-    /// Whether the write is only tried.
+    /// Returns whether the write is a dry run.
     ///
     /// # Errors
-    /// 422 for anything but `All`.
+    ///
+    /// Returns 422 for any `dryRun` value but `All`.
     pub fn dry_run(&self, options_kind: &str) -> Result<bool, Status> {
         dry_run(&self.dry_run, options_kind)
     }
 
-    /// How strictly the body is checked.
+    /// Returns the `fieldValidation` mode, which says how strictly the body is checked.
     ///
     /// # Errors
-    /// 422 for an unknown word.
+    ///
+    /// Returns 422 for an unknown value.
     pub fn field_validation(&self, options_kind: &str) -> Result<FieldValidation, Status> {
         match self.field_validation.as_str() {
             "Ignore" => Ok(FieldValidation::Ignore),
@@ -154,10 +157,11 @@ impl Query {
         }
     }
 
-    /// The resourceVersion as a number; `None` where it is unset.
+    /// Returns the resourceVersion as a number, or `None` if it is unset.
     ///
     /// # Errors
-    /// 400 or 422, as upstream words it, where it is none.
+    ///
+    /// Returns 400 or 422 with upstream's message if it is not a number.
     pub fn revision(&self) -> Result<Option<u64>, Status> {
         if self.resource_version.is_empty() {
             return Ok(None);
@@ -165,7 +169,7 @@ impl Query {
         parse_revision(&self.resource_version).map(Some)
     }
 
-    /// How the resourceVersion is meant, after [`Query::check_list`].
+    /// Returns the parsed `resourceVersionMatch`. Call it after [`Query::check_list`].
     pub fn version_match(&self) -> Option<VersionMatch> {
         match self.resource_version_match.as_str() {
             "Exact" => Some(VersionMatch::Exact),
@@ -174,10 +178,11 @@ impl Query {
         }
     }
 
-    /// Refuses combinations that mean nothing.
+    /// Rejects invalid combinations of list and watch parameters.
     ///
     /// # Errors
-    /// 422 with every cause.
+    ///
+    /// Returns 422 with every cause.
     pub fn check_list(&self, watch: bool) -> Result<(), Status> {
         let mut errors = Vec::new();
         if watch {
@@ -277,10 +282,11 @@ pub(crate) fn parse_revision(text: &str) -> Result<u64, Status> {
     })
 }
 
-/// The options of a delete: from the body, or from the query if there is none.
+/// Returns the options of a delete from the body, or from the query if there is no body.
 ///
 /// # Errors
-/// 400 for a body that is no `DeleteOptions`, 422 for values that mean nothing.
+///
+/// Returns 400 if the body is not a `DeleteOptions`, and 422 for invalid values.
 pub(crate) fn delete_options(body: Option<&Value>, query: &Query) -> Result<DeleteOptions, Status> {
     let mut options = match body {
         Some(body) => delete_options_of(body)?,
@@ -368,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn combinations_are_checked() {
+    fn invalid_combinations_of_list_parameters_are_rejected() {
         check("resourceVersion=5&resourceVersionMatch=Exact", false, "");
         check("limit=5&continue=x", false, "");
         check(

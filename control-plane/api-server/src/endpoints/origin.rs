@@ -9,12 +9,12 @@ use serde_json::Value;
 
 use crate::storage::store::Revision;
 
-/// The default is that of a part of this process, such as a controller.
+/// The origin of a request, apart from its user. The default value describes an in-process caller, such as a controller.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// The other end of the connection.
+    /// The IP address of the connection's peer.
     pub remote: Option<IpAddr>,
-    /// Who was authenticated, if the request impersonates another user.
+    /// The authenticated user, if the request impersonates another user.
     pub impersonator: Option<Arc<UserInfo>>,
     pub undo: Option<Arc<Undo>>,
 }
@@ -22,13 +22,13 @@ pub struct Origin {
 /// Marks a write that undoes a change, and holds what no client can set. It never comes from the network.
 #[derive(Clone, Debug, Default)]
 pub struct Undo {
-    /// The revision of that change.
+    /// The revision of the change that is undone.
     pub change: Revision,
-    /// The write is only tried, as with `dryRun=All`.
+    /// Whether the write is a dry run, as with `dryRun=All`.
     pub is_dry_run: bool,
-    /// The object's `managedFields` are stored as they are sent.
+    /// Whether the object's `managedFields` are stored exactly as they are sent.
     pub keeps_managers: bool,
-    /// What a new object gets in place of the values with which all others begin.
+    /// The uid that a recreated object gets in place of a new one.
     pub uid: Option<String>,
     pub generation: Option<i64>,
     pub status: Option<Value>,

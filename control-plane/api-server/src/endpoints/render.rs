@@ -27,10 +27,10 @@ use crate::storage::codec;
 use list::ListPieces;
 use serializer::Serializer;
 
-/// Objects of fewer bytes than this are put into another form at once; more are as the client reads.
+/// The size below which a list's objects are converted to another form at once. A larger list is converted as the client reads.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// An object in the version that a client asked for, beside the stored one where they differ.
+/// Decodes a stored object into a Table row's input, which has both the stored and the served version.
 fn row(resource: &Resource, stored: &[u8]) -> Result<Row, Status> {
     let stored = codec::decode(stored)?;
     let mut served = stored.clone();
@@ -47,7 +47,7 @@ fn version_of(object: &Value) -> ListMeta {
     }
 }
 
-/// An object of the cache as a response.
+/// Renders a cached object as a response.
 pub(crate) fn cached(
     cx: &Context,
     resource: &Resource,
@@ -59,7 +59,7 @@ pub(crate) fn cached(
     object(cx, resource, StatusCode::OK, stored.json().into_owned())
 }
 
-/// An object, in the stored version, as a response.
+/// Renders an object in its storage version as a response.
 pub(crate) fn object(
     cx: &Context,
     resource: &Resource,
@@ -113,7 +113,7 @@ pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Respon
     response
 }
 
-/// A `Status`, given as JSON, as a response in a format.
+/// Renders a `Status`, given as JSON, as a response in `format`.
 fn rejection(status: StatusCode, format: Format, is_pretty: bool, mut json: Vec<u8>) -> Response {
     if (format != Format::Json || is_pretty)
         && let Ok(value) = codec::decode(&json)
@@ -125,7 +125,7 @@ fn rejection(status: StatusCode, format: Format, is_pretty: bool, mut json: Vec<
     Response::json(status, json)
 }
 
-/// An object as an item of a list of a built-in kind, which states the type for all.
+/// Removes `kind` and `apiVersion` from an item of a built-in kind's list, which states the type for all items.
 pub(crate) fn untyped(mut object: Value) -> Value {
     if let Some(members) = object.as_object_mut() {
         members.retain(|name, _| name != "kind" && name != "apiVersion");
@@ -138,7 +138,7 @@ pub(crate) fn encoded(value: &Value) -> Result<ProtobufObject, Status> {
     protobuf::encode(value)
 }
 
-/// Objects as a list.
+/// Renders objects as a list response.
 pub(crate) async fn list(
     heavy: &HeavyWork,
     cx: &Context,
@@ -187,7 +187,7 @@ fn joined(mut all: Vec<u8>, piece: Result<Bytes, Status>) -> Result<Vec<u8>, Sta
     Ok(all)
 }
 
-/// An object in the form that a client accepts; the columns of a Table are left out of all watch events but the first.
+/// Converts the object of a watch event to the form that the client accepts. A Table has its column definitions only in the first event.
 pub(crate) fn event_object(
     resource: &Resource,
     accepted: Accepted,

@@ -15,11 +15,11 @@ use crate::endpoints::negotiation::Shape;
 use crate::registry::Resource;
 use crate::registry::types::Types;
 
-/// What objects are shown in.
+/// The columns in which a Table shows objects.
 #[derive(Clone)]
 pub(crate) enum Columns {
     BuiltIn(&'static ColumnSet),
-    /// Those that the CRD declares.
+    /// The columns that a CRD declares.
     Custom(&'static ColumnSet, Arc<Version>),
 }
 
@@ -60,10 +60,11 @@ pub(crate) fn render(
     with_columns(&columns, rows, meta, version, include_object)
 }
 
-/// Objects that are not stored, as the Table that a client may ask for.
+/// Renders objects that are not stored as a Table, if the client asks for one.
 ///
 /// # Errors
-/// 400 for an unknown `includeObject`.
+///
+/// Returns 400 for an unknown `includeObject`.
 pub(crate) fn of_unstored(
     cx: &Context,
     columns: &'static ColumnSet,
@@ -99,7 +100,7 @@ fn with_columns(
     Ok(document)
 }
 
-/// A Table without rows, which are its last field.
+/// Returns a Table whose last field is an empty list of rows.
 pub(crate) fn empty(columns: &Columns, meta: ListMeta, version: &str) -> Result<Value, Status> {
     let table = Table::new(columns.built_in(), meta);
     let mut document = serde_json::to_value(table).map_err(Status::internal_error)?;
@@ -128,10 +129,11 @@ pub(crate) fn row(
     serde_json::to_value(row).map_err(Status::internal_error)
 }
 
-/// What rows carry of their objects.
+/// Parses `includeObject`, which says how much of its object each row includes.
 ///
 /// # Errors
-/// 400 for a word that is not known.
+///
+/// Returns 400 for an unknown value.
 pub(crate) fn include(include_object: &str) -> Result<IncludeObject, Status> {
     IncludeObject::parse(include_object).ok_or_else(|| {
         let given = go_quote(include_object);

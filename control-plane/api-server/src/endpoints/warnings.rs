@@ -1,4 +1,4 @@
-//! Warnings for the user, as `Warning` headers: few enough that clients take the response's head.
+//! Sends warnings to the user as `Warning` headers, limited so that clients accept the size of the response's headers.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/filters/warning.go`.
 
@@ -6,9 +6,9 @@ use http::header::{HeaderValue, WARNING};
 
 use crate::endpoints::Response;
 
-/// Characters of all warnings from which on each is shortened, as in Kubernetes,
+/// The total length of all warnings above which each one is truncated, as in Kubernetes.
 const CHARACTERS_LIMIT: usize = 4096;
-/// and to how many.
+/// The length to which each warning is truncated when their total exceeds the limit.
 const SHORT_CHARACTERS: usize = 256;
 
 /// Puts sentences into `Warning` headers, as kubectl prints them.
@@ -24,7 +24,7 @@ pub(crate) fn add_warnings(response: &mut Response, sentences: &[String]) {
     }
 }
 
-/// All of them where they fit; else the first ones, shortened.
+/// Returns all warnings if they fit into the limit, and otherwise the first ones, truncated.
 fn shown(sentences: &[String]) -> impl Iterator<Item = &str> {
     let mut characters = 0;
     let fitting = sentences.iter().take_while(|sentence| {

@@ -1,5 +1,5 @@
-//! Long responses over a WebSocket, for clients that read no other stream: watches and logs. The server sends, and takes
-//! nothing but the end.
+//! Streams watches and logs over a WebSocket, for clients that can read no other kind of stream. The server only sends, and ignores
+//! everything from the client but the close.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/httpstream/wsstream`.
 
@@ -17,18 +17,18 @@ use net_util::relay;
 use crate::endpoints::body::{ByteStream, ResponseBody, UNREAD_TIMEOUT};
 use crate::endpoints::{Context, Response};
 
-/// Bytes of a message of the client; what it says is thrown away.
+/// The maximum size of a message from the client, whose content is discarded.
 const RECEIVED_BYTES_LIMIT: usize = 64 << 10;
-/// Protocols for bytes without structure. Without one they come as they are.
+/// The WebSocket subprotocol for raw bytes. Without a subprotocol, bytes are also sent unchanged.
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 
-/// How the pieces of a response become messages.
+/// How the chunks of a response are split into WebSocket messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Messages {
-    /// A text for each line.
+    /// One text message for each line.
     Lines,
-    /// The bytes behind each length of four bytes.
+    /// One message for each frame, without the frame's four-byte length prefix.
     Frames,
     Binary,
     Base64,
@@ -77,10 +77,11 @@ fn text(bytes: Bytes) -> Message {
 pub(crate) struct WebSocketClient(WebSocketUpgrade);
 
 impl WebSocketClient {
-    /// None for all others.
+    /// Returns the WebSocket client if the request asks for that upgrade, and otherwise `None`.
     ///
     /// # Errors
-    /// 400 for a request that is no proper one.
+    ///
+    /// Returns 400 for an invalid upgrade request.
     pub async fn of(cx: &Context) -> Result<Option<Self>, Status> {
         let upgrade = cx.headers.get(UPGRADE).and_then(|v| v.to_str().ok());
         if !upgrade.is_some_and(|protocol| protocol.eq_ignore_ascii_case("websocket")) {
@@ -113,7 +114,7 @@ impl WebSocketClient {
         )))
     }
 
-    /// How bytes without structure are sent, by the protocol that was agreed.
+    /// Returns how raw bytes are sent under the negotiated subprotocol.
     pub fn bytes(&self) -> Messages {
         match self.0.selected_protocol() {
             Some(protocol) if protocol == BASE64 => Messages::Base64,
@@ -121,7 +122,7 @@ impl WebSocketClient {
         }
     }
 
-    /// Sends a stream's pieces until it ends or the client goes.
+    /// Builds the upgrade response, and sends the stream's chunks until the stream ends or the client disconnects.
     pub fn response(self, pieces: ByteStream, messages: Messages) -> Response {
         let response = self
             .0

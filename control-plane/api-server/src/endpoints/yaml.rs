@@ -1,7 +1,7 @@
-//! YAML in and out, as another way to write JSON.
+//! Parses and writes YAML, as an alternative syntax for JSON.
 //!
-//! The parser limits nesting, nodes and the number of aliases; what aliases repeat is limited here, since a few hundred of
-//! them can make gigabytes of one text.
+//! The parser limits nesting, nodes and the number of aliases. This module also limits the text that aliases expand to, because a few
+//! hundred of them can turn one string into gigabytes.
 
 mod repeated;
 
@@ -14,7 +14,7 @@ use serde_json::{Map, Number, Value};
 use serde_saphyr::Options;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// Bytes of text that a document may hold once its aliases are replaced by what they stand for.
+/// The maximum total size of a document's strings after its aliases are expanded.
 const MAX_TEXT_BYTES: usize = 16 * 1024 * 1024;
 
 /// Why a body is not YAML.
@@ -26,16 +26,18 @@ pub enum YamlError {
     Parse(Box<serde_saphyr::Error>),
 }
 
-/// A YAML document as JSON. Of a key that occurs more than once the last value counts, and the error names it.
+/// Parses a YAML document into JSON. If a key is duplicated, its last value wins, and the returned `StrictError` names it.
 ///
 /// # Errors
-/// What the parser says.
+///
+/// Returns the parser's error.
 pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
     let text = std::str::from_utf8(body)?;
     parse_as_json(text).map_or_else(|| parse_as_yaml(text), |value| Ok((value, None)))
 }
 
-/// Programs send their applies as JSON, whose parser is several times faster. The two treat floats and repeated keys differently.
+/// Tries to parse the text as JSON, which programs send for applies and which parses several times faster than YAML. The two parsers treat
+/// floats and duplicate keys differently.
 fn parse_as_json(text: &str) -> Option<Value> {
     let parsed = text
         .starts_with('{')
@@ -55,7 +57,7 @@ fn parse_as_yaml(text: &str) -> Result<(Value, Option<StrictError>), YamlError> 
     Ok((value, Some(StrictError::Yaml(repeated))))
 }
 
-/// Numbers as upstream's parser reads them: `0400` is octal.
+/// Returns parser options that read numbers as upstream's parser does, so that `0400` is octal.
 fn options(duplicate_keys: DuplicateKeyPolicy) -> Options {
     serde_saphyr::options! {
         duplicate_keys: duplicate_keys,
@@ -71,15 +73,16 @@ fn read(text: &str, options: Options) -> Result<Value, YamlError> {
     .map_err(|e| YamlError::Parse(Box::new(e)))
 }
 
-/// JSON as a YAML document.
+/// Serializes a JSON value as a YAML document.
 ///
 /// # Errors
-/// What the writer says; never for JSON values.
+///
+/// Returns the serializer's error, which never occurs for JSON values.
 pub(crate) fn write(value: &Value) -> Result<String, serde_saphyr::ser::Error> {
     serde_saphyr::to_string(value)
 }
 
-/// Builds a value as `serde_json` does, and counts the bytes of its texts down.
+/// Builds a value as `serde_json` does, and subtracts the size of each string from the remaining budget.
 #[derive(Clone, Copy)]
 struct Builder<'a>(&'a Cell<usize>);
 
@@ -122,7 +125,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
         Ok(value.into())
     }
 
-    /// Go writes whole numbers without a point, also those that its YAML parser reads as floats: `1e3`, `008`.
+    /// Converts a whole float such as `1e3` or `008` to an integer, because Go writes whole numbers without a decimal point even if its
+    /// YAML parser read them as floats.
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
         const EXACT: f64 = 9_007_199_254_740_992.0;
         if value.fract() == 0.0 && value.abs() < EXACT {
@@ -176,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_what_serde_json_makes_of_them() {
+    fn yaml_parses_to_the_same_values_as_with_the_standard_json_deserializer() {
         for text in [
             "a: 1\nb: [x, 1.5, null, true, ~]\nc: {d: -3, e: \"\"}\nf: 18446744073709551615\n",
             "kind: ConfigMap\ndata:\n  1: a\n  yes: b\n  text: |\n    two\n    lines\n",
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_repeated_keys_counts_and_each_is_named() {
+    fn last_duplicate_key_wins_and_each_duplicate_is_reported() {
         let text =
             "a: 1\na: 2\nb:\n- c: x\n  d: &d {e: 1}\n  c: z\nf:\n  <<: *d\n  e: 2\na:\n  g: 3\n";
         let (value, repeated) = parse(text.as_bytes()).expect("valid");
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_have_no_point() {
+    fn whole_yaml_floats_become_integers() {
         let left = Cell::new(0);
         for (number, text) in [(1e3, "1000"), (-2.0, "-2"), (2.5, "2.5")] {
             let value = Builder(&left).visit_f64::<serde::de::value::Error>(number);
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_do_not_make_gigabytes() {
+    fn yaml_alias_expansion_is_limited_in_size() {
         let long = "x".repeat(100_000);
         let aliases = "*t, ".repeat(40_000);
         let error = parse(format!("a: &t {long}\nb: [{aliases}]\n").as_bytes())
@@ -245,7 +249,7 @@ mod tests {
         assert!(parse(nested.as_bytes()).is_err());
     }
 
-    /// With repeated keys, and strings that would mean something else without their quotes.
+    /// Generates JSON text with duplicate keys, and with strings that YAML would read differently without their quotes.
     fn json_text() -> impl Strategy<Value = String> {
         let string =
             || r#""(a|b|<<|null|~|yes|010|\.inf|\*a|[ :#é😀]{0,3}|\\[nt/"\\]|\\u00[0-9a-f]{2})""#;

@@ -1,4 +1,4 @@
-//! Runs the admission plugins over a write, in their order: first those that change, then those that refuse.
+//! Runs the admission plugins on a write in their order: first the mutating phase, then the validating phase.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/chain.go`.
 
@@ -51,7 +51,7 @@ pub(crate) fn attributes(
     }
 }
 
-/// What the body of a request for a resource, or for one of its subresources, is.
+/// Returns the kind of the request body for a resource or one of its subresources.
 pub(crate) fn body_kind(resource: &Resource, subresource: &str) -> GroupVersionKind {
     let kind = &resource.kind;
     let own = (kind.group.clone(), resource.version.clone().into());
@@ -70,8 +70,8 @@ pub(crate) fn body_kind(resource: &Resource, subresource: &str) -> GroupVersionK
     }
 }
 
-/// Shows plugins the object as it will be stored, in the request's version. Gives the object back where that is another
-/// one than the stored version.
+/// Sets the object that plugins see: the object as it will be stored, in the request's version. Returns the original object if it had to be
+/// converted for that.
 pub(crate) fn show(
     attributes: &mut Attributes,
     resource: &Resource,
@@ -94,10 +94,11 @@ impl Core {
         plugins.any(|plugin| plugin.reads_whole_object(attributes))
     }
 
-    /// Lets plugins change the object; a second time, where one asks for it.
+    /// Runs mutating admission, and a second round if a plugin asks for reinvocation.
     ///
     /// # Errors
-    /// What the first plugin to refuse says.
+    ///
+    /// Returns the first plugin's rejection.
     pub async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         self.admit_once(attributes).await?;
         if attributes.reinvocation.begin_reinvocation() {
@@ -116,10 +117,11 @@ impl Core {
         Ok(())
     }
 
-    /// Lets plugins refuse the object as it would be stored.
+    /// Runs validating admission on the object as it would be stored.
     ///
     /// # Errors
-    /// What the first plugin to refuse says.
+    ///
+    /// Returns the first plugin's rejection.
     pub async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         let mut timer = StepTimer::start("validate", attributes);
         for plugin in &self.plugins {
@@ -130,19 +132,21 @@ impl Core {
         Ok(())
     }
 
-    /// Both, for a write that is no change of a stored object.
+    /// Runs mutating and then validating admission, for a write that does not change a stored object.
     ///
     /// # Errors
-    /// What the first plugin to refuse says.
+    ///
+    /// Returns the first plugin's rejection.
     pub async fn admit_and_validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
         self.admit(attributes).await?;
         self.validate(attributes).await
     }
 
-    /// Asks plugins what must be written along with the object. What is answered must be kept until it is.
+    /// Collects the plugins' plans of what must be committed with the object. The caller must keep the plans until the write is done.
     ///
     /// # Errors
-    /// What the first plugin to refuse says.
+    ///
+    /// Returns the first plugin's rejection.
     pub async fn settle(&self, attributes: &Attributes) -> Result<Vec<CommitPlan>, Status> {
         let mut settled = Vec::new();
         for plugin in &self.plugins {
@@ -153,7 +157,7 @@ impl Core {
         Ok(settled)
     }
 
-    /// Adds what was settled to a write's companions.
+    /// Adds the companion writes of the plugins' commit plans to the write's transaction.
     pub fn add_extra_ops(
         &self,
         extra_ops: &mut ExtraOps,

@@ -1,7 +1,7 @@
-//! What a write must change besides its object, in the same transaction: addresses and ports of Services.
+//! Allocates the addresses and ports of Services, in the same transaction as the Service's write.
 //!
-//! An address is taken by creating its IPAddress object, a node port by creating a key of its own; two Services that want
-//! the same cannot both commit. Kinds other than Service have no companions.
+//! An address is allocated by creating its IPAddress object, and a node port by creating a key of its own, so two Services that want the
+//! same one cannot both commit. Other kinds have no allocations.
 //!
 //! Upstream: `pkg/registry/core/service/storage/alloc.go`.
 
@@ -19,14 +19,16 @@ use crate::handlers::Core;
 use crate::handlers::write::ExtraOps;
 use crate::registry::Resource;
 
-/// Writes that lost a race for an address, a port or the rest of a quota are planned again this often at most. Each time
-/// somebody else has won.
+/// The maximum number of retries of a write that lost a race for an address, a port or remaining quota. Each lost race means that another
+/// write has succeeded.
 pub(crate) const PLANS_LIMIT: usize = 500;
 
-/// Fills in what is allocated and says what must be written beside the object. `attempt` grows when a race was lost.
+/// Fills in a Service's allocated addresses and ports, and returns the operations to commit with it. `attempt` increases after each lost
+/// race.
 ///
 /// # Errors
-/// 422 for addresses and ports that cannot be had, 500 where none is free.
+///
+/// Returns 422 if a requested address or port is not available, and 500 if none is free.
 pub(crate) fn plan(
     core: &Core,
     resource: &Resource,
@@ -51,7 +53,7 @@ pub(crate) fn plan(
     Ok(extra_ops)
 }
 
-/// What the client asked for, before [`plan`] filled in the rest. Another attempt must start from it, or it would insist on the
+/// The Service as the client requested it, before [`plan`] filled in allocations. A retry must start from it, or it would insist on the
 /// address or port that turned out to be taken.
 pub(crate) struct Requested(Option<Value>);
 
@@ -67,7 +69,7 @@ impl Requested {
     }
 }
 
-/// The keys and values that a store holds beside this Service.
+/// Returns the keys and values that record this Service's allocations in the store.
 pub fn allocations_of(service: &Value) -> Vec<(Bytes, Bytes)> {
     let addresses = addresses::held(service).into_iter();
     let addresses = addresses.map(|address| addresses::entry(address, service));
@@ -84,7 +86,7 @@ fn service_type(service: &Value) -> &str {
     }
 }
 
-/// All Services but aliases have an address (or state that they want none).
+/// Returns whether the Service has a cluster IP or is explicitly headless, which is true for every type but ExternalName.
 fn needs_address(service: &Value) -> bool {
     service_type(service) != "ExternalName"
 }

@@ -8,15 +8,21 @@ use auth::{Decision, RequestInfo, UserInfo};
 use crate::handlers::Core;
 
 impl Core {
+    /// Authorizes a request.
+    ///
     /// # Errors
-    /// 403 for what the user may not do.
+    ///
+    /// Returns 403 if the user is not allowed to make it.
     pub fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
         require(&self.authorizer.authorize(user, info), user, info)
     }
 }
 
+/// Converts an authorizer's decision into a result.
+///
 /// # Errors
-/// 403 unless the decision is to allow.
+///
+/// Returns 403 unless the decision is to allow.
 pub(crate) fn require(
     decision: &Decision,
     user: &UserInfo,

@@ -1,4 +1,4 @@
-//! What every request needs: the parts of the API server, put together once.
+//! The components of the API server that all requests share, assembled once.
 
 use std::sync::Arc;
 
@@ -27,12 +27,12 @@ use crate::storage::store::Store;
 pub(crate) struct Core {
     pub store: Arc<dyn Store>,
     pub caches: Arc<Caches>,
-    /// What is served at this moment: two lookups may see different snapshots.
+    /// The registry of the resources that are currently served. Two lookups may see different snapshots.
     pub registry: Arc<Registry>,
     pub authenticator: Arc<dyn Authenticator>,
     pub authorizer: Arc<dyn Authorizer>,
     pub impersonation: Arc<dyn Impersonation>,
-    /// In the order in which they run.
+    /// The admission plugins, in the order in which they run.
     pub plugins: Vec<Arc<dyn Admission>>,
     pub virtual_resources: Vec<Arc<dyn VirtualResource>>,
     pub scraper: Scraper,
@@ -49,19 +49,20 @@ pub(crate) struct Core {
     pub event_leases: EventLeases,
     pub unchanged_applies: UnchangedApplies,
     pub audit: Option<Auditor>,
-    /// Where secrets are encrypted in the store: the same store as `store`.
+    /// The encrypting store, if Secrets are encrypted at rest. It is the same store as `store`.
     pub encryption: Option<EncryptedStore>,
-    /// For connections to nodes' agents.
+    /// The TLS configuration for connections to nodes' agents.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
-    /// What other servers serve.
+    /// Tracks the APIs that aggregated API servers serve.
     pub aggregator: Arc<Aggregator>,
     /// Dials pods, agents and Services.
     pub dialer: Arc<Dialer>,
-    /// Those who convert custom resources.
+    /// The clients of the conversion webhooks for custom resources.
     pub webhooks: WebhookServers,
-    /// A shutdown has begun: it ends the listener and the watches.
+    /// Cancelled when a shutdown begins. It ends the listener and the watches.
     pub stop: CancellationToken,
-    /// The last request is answered: it ends what requests rely on, such as the caches' feed and the tunnels to webhooks.
+    /// Cancelled once the last request has been answered. It ends what requests rely on, such as the caches' feed and the tunnels to
+    /// webhooks.
     pub drained: CancellationToken,
 }
 

@@ -14,13 +14,13 @@ use serde_json::Value;
 use crate::endpoints::origin::{Origin, Undo};
 use crate::storage::store::{Op, Store};
 
-/// One request to a kind that is asked and not stored, or to a subresource that creates (`serviceaccounts/token`).
+/// A request to a kind that is evaluated and not stored, or to a subresource that handles creates (`serviceaccounts/token`).
 #[derive(Debug)]
 pub struct VirtualRequest<'a> {
     pub user: &'a UserInfo,
-    /// Empty for cluster-scoped kinds.
+    /// The request's namespace, or empty for cluster-scoped kinds.
     pub namespace: &'a str,
-    /// Of the object whose subresource this is; else empty.
+    /// The name of the parent object if the request is for a subresource, and otherwise empty.
     pub name: &'a str,
     /// The body: checked against its type and defaulted.
     pub object: Value,
@@ -30,10 +30,10 @@ pub struct VirtualRequest<'a> {
 /// Handles creates of a kind that is not stored.
 #[async_trait]
 pub trait VirtualResource: Send + Sync + 'static {
-    /// Group of the URL, and plural (with the subresource behind a slash): `("", "serviceaccounts/token")`.
+    /// Returns the API group and the plural that this handler serves. A subresource follows a slash, as in `("", "serviceaccounts/token")`.
     fn resource(&self) -> (&'static str, &'static str);
 
-    /// Returns the object for the response.
+    /// Handles a create, and returns the object for the response.
     async fn create(&self, request: VirtualRequest<'_>) -> Result<Value, Status>;
 }
 
@@ -44,9 +44,9 @@ pub struct ExtensionRequest<'a> {
     pub origin: &'a Origin,
     pub info: &'a RequestInfo,
     pub method: &'a Method,
-    /// Raw, without the question mark.
+    /// The raw query string, without the question mark.
     pub query: &'a str,
-    /// What follows the extension's path, without slashes around it.
+    /// The rest of the URL path after the extension's own path, without leading or trailing slashes.
     pub rest: &'a str,
     pub headers: &'a HeaderMap,
     pub body: Bytes,
@@ -60,23 +60,23 @@ pub struct Write<'a> {
     pub info: &'a RequestInfo,
     pub headers: &'a HeaderMap,
     pub kind: &'a Kind,
-    /// The object's JSON in its storage version; none if it is created.
+    /// The object's JSON before the write, in its storage version, or `None` if the write creates it.
     pub before: Option<&'a [u8]>,
-    /// None if it is removed.
+    /// The object's JSON after the write, or `None` if the write removes it.
     pub after: Option<&'a [u8]>,
 }
 
-/// What an [`Extension`] may use of the server.
+/// The parts of the API server that an [`Extension`] may use.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
-    /// It encrypts and decrypts as it does for the server.
+    /// Returns the server's store, which encrypts and decrypts for an extension as it does for the server.
     fn store(&self) -> &dyn Store;
 
     fn backend(&self) -> Arc<dyn Backend>;
 
     fn reader(&self) -> &dyn ObjectReader;
 
-    /// A served kind that passes `test`. The core group goes before other built-in kinds, and these before custom ones.
+    /// Returns a served kind that passes `test`. The core group takes precedence over other built-in kinds, and those over custom ones.
     fn find_kind(&self, test: &dyn Fn(&Kind) -> bool) -> Option<Arc<Kind>>;
 
     /// All served kinds, in the order of [`Self::find_kind`].
@@ -102,18 +102,18 @@ pub trait Host: Send + Sync + 'static {
     ) -> Result<(), Status>;
 }
 
-/// Handles paths that the API server itself knows nothing of. RBAC decides who may call them: below `/apis/GROUP/VERSION` by
-/// resource and namespace, elsewhere by `nonResourceURLs`.
+/// Handles paths that the API server itself does not serve. RBAC authorizes them: by resource and namespace below `/apis/GROUP/VERSION`,
+/// and by `nonResourceURLs` elsewhere.
 #[async_trait]
 pub trait Extension: Send + Sync + 'static {
-    /// The path that it serves, with all below.
+    /// Returns the path that the extension serves, including everything below it.
     fn path(&self) -> &'static str;
 
-    /// Called once, before the server's first write.
+    /// Gives the extension its host. It is called once, before the server's first write.
     fn start(&self, _host: Arc<dyn Host>) {}
 
-    /// Whether [`Self::record`] has a use for a write. It is asked before the earlier object is read from the store, where the cache
-    /// has only a converted one.
+    /// Returns whether [`Self::record`] needs to see this write. If the cache has only a converted form of the previous object, this is
+    /// called before that object is read from the store.
     fn records(&self, _write: &Write<'_>) -> bool {
         false
     }
@@ -123,10 +123,10 @@ pub trait Extension: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the JSON for the response.
+    /// Handles a request, and returns the JSON for the response.
     async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status>;
 
-    /// Returns lines of JSON for `GET` of the path itself with `watch=true`. They end when the server stops.
+    /// Returns a stream of JSON lines for a `GET` of the extension's path with `watch=true`. The stream ends when the server stops.
     async fn watch(&self) -> Result<BoxStream<'static, Bytes>, Status> {
         Err(Status::method_not_allowed())
     }

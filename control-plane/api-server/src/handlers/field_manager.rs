@@ -1,7 +1,7 @@
-//! Who owns which field (`metadata.managedFields`), as far as a request changes it.
+//! Tracks field ownership (`metadata.managedFields`) as requests change an object.
 //!
-//! Ownership is tracked from an object's first write on. Objects that were stored without owners, by older versions, are tracked
-//! from their first server-side apply on.
+//! Ownership is tracked from an object's first write on. Objects that older versions stored without managers are tracked from their first
+//! server-side apply on.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
 
@@ -20,7 +20,7 @@ use crate::registry::manager_versions::{Conversions, ManagerVersions};
 
 pub(super) const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
-/// Who writes: `fieldManager`, or the client's name before the first slash.
+/// Returns the request's field manager: the `fieldManager` parameter, or else the client's name before the first slash.
 fn manager(cx: &Context) -> &str {
     if !cx.query.field_manager.is_empty() {
         return &cx.query.field_manager;
@@ -32,14 +32,14 @@ fn manager(cx: &Context) -> &str {
         .unwrap_or("unknown")
 }
 
-/// A new object with its first owner.
+/// Returns a new object with the `managedFields` entry of its creator.
 pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value {
     as_author(cx, resource, None, |author| {
         resource.types.track(author, None, object)
     })
 }
 
-/// The changed object with its owners brought up to date.
+/// Returns the changed object with its `managedFields` updated.
 pub(crate) fn track(
     cx: &Context,
     resource: &Resource,
@@ -60,7 +60,7 @@ pub(crate) fn track(
     })
 }
 
-/// Does something as who writes through this request.
+/// Calls `act` with the field manager options of this request.
 pub(super) fn as_author<T>(
     cx: &Context,
     resource: &Resource,
@@ -82,10 +82,12 @@ pub(super) fn as_author<T>(
     })
 }
 
-/// An applied configuration merged into the current object, or into none.
+/// Merges an apply configuration into the current object, or into an empty one if there is none.
 ///
 /// # Errors
-/// 409 with every conflict unless forced, 400 for a configuration that does not fit, 422 without a field manager.
+///
+/// Returns 409 with every conflict unless the apply is forced, 400 for a configuration that does not fit the type, and 422 without a field
+/// manager.
 pub(crate) fn merge(
     cx: &Context,
     resource: &Resource,

@@ -1,4 +1,4 @@
-//! Paths that are no resources: health, version, metrics, discovery, OpenAPI. One row each.
+//! The handlers of non-resource paths: health, version, metrics, discovery and OpenAPI. Each has one row in a table.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/server/routes`.
 
@@ -93,7 +93,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     Ok(Response::json(StatusCode::OK, document().to_string()))
 }
 
-/// Whose path it is, and what follows.
+/// Returns the extension that serves a path, and the rest of the path.
 pub(super) fn extension<'a>(
     core: &'a Core,
     path: &'a str,
@@ -135,7 +135,7 @@ pub(super) async fn call_extension(
     Ok(Response::new(StatusCode::OK, JSON, body))
 }
 
-/// It counts among the user's watches.
+/// Serves a watch of an extension's path. It counts towards the user's limit of watches.
 async fn watch(core: &Core, cx: &Context, extension: &dyn Extension) -> Result<Response, Status> {
     let seat = core.flow.stream(&cx.user.name, true)?;
     let lines = flow_control::release_while(extension.watch())

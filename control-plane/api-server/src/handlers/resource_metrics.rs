@@ -1,7 +1,7 @@
-//! `metrics.k8s.io`: what nodes and pods use (`kubectl top`, autoscalers), from the stats of the nodes' agents.
+//! `metrics.k8s.io`: the resource usage of nodes and pods (`kubectl top`, autoscalers), from the stats of the nodes' agents.
 //!
-//! Nothing is stored and nothing is polled. Which nodes and pods there are, their labels and names, comes from the caches; what
-//! they use is asked for when somebody wants to know (`scraper`).
+//! Nothing is stored and nothing is polled. The nodes and pods, with their names and labels, come from the caches, and their usage is
+//! fetched on demand (`scraper`).
 //!
 //! Upstream: `staging/src/k8s.io/metrics`.
 
@@ -23,15 +23,16 @@ use summary::{NodeStats, Usage};
 
 pub(crate) use scraper::{Scraper, Source};
 
-/// Where pods say on which node they are.
+/// The field that names a pod's node.
 const NODE_NAME: &str = "spec.nodeName";
 
 type ByNode = HashMap<String, Arc<NodeStats>>;
 
-/// Handles a get or a list.
+/// Handles a get or a list of metrics.
 ///
 /// # Errors
-/// 404 for what does not exist or has not been measured yet; 400 for selectors that mean nothing.
+///
+/// Returns 404 for an object that does not exist or has no metrics yet, and 400 for an invalid selector.
 pub(crate) async fn run(
     core: &Core,
     cx: &Context,
@@ -70,7 +71,7 @@ pub(crate) async fn run(
     render::value(cx, StatusCode::OK, &list)
 }
 
-/// metrics-server's words for an object without metrics.
+/// Returns metrics-server's error for an object without metrics.
 fn not_measured(cx: &Context, resource: &Resource) -> Status {
     let name = match cx.info.namespace.as_str() {
         "" => cx.info.name.clone(),
@@ -111,7 +112,7 @@ async fn pods(scraper: &Scraper, objects: &[Arc<CachedObject>]) -> Vec<Value> {
     shown.collect()
 }
 
-/// What NodeMetrics and PodMetrics have in common.
+/// Builds the fields that NodeMetrics and PodMetrics have in common.
 fn item(object: &CachedObject, usage: &Usage) -> Value {
     let mut metadata = json!({"name": object.name()});
     if !object.namespace().is_empty() {

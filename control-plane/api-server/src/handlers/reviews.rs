@@ -30,7 +30,7 @@ impl Reviews {
         }
     }
 
-    /// Evaluates the review `object` of `user`: the same object with its status. `namespace` is that of the request.
+    /// Evaluates a review that `user` has submitted, and returns the same object with its status. `namespace` is the request's namespace.
     pub async fn create(
         &self,
         user: &UserInfo,

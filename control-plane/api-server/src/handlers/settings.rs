@@ -10,13 +10,13 @@ use parking_lot::RwLock;
 /// Facts about this server that handlers report.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How many requests run at once.
+    /// The limits on concurrent requests.
     pub inflight: InflightLimits,
     /// `host:port` under which clients reach this server, for `/api`.
     pub advertise_address: SocketAddr,
-    /// Services' addresses of the primary family: network and prefix length.
+    /// The Service range of the primary IP family, as network and prefix length.
     pub service_cidr: (IpAddr, u8),
-    /// What else Services are given, which may change while the server runs.
+    /// The other ranges from which Services are allocated, which may change while the server runs.
     pub service_ranges: SharedServiceRanges,
     /// `gitVersion` of `/version`.
     pub version: String,
@@ -24,15 +24,15 @@ pub struct Settings {
     pub commit: String,
 }
 
-/// [`ServiceRanges`] that whoever started the server can replace.
+/// [`ServiceRanges`] that the code which started the server can replace at runtime.
 pub type SharedServiceRanges = Arc<RwLock<ServiceRanges>>;
 
 /// The ranges for Services that a running cluster can change.
 #[derive(Clone, Debug)]
 pub struct ServiceRanges {
-    /// Addresses of the second family, in a dual-stack cluster.
+    /// The Service range of the secondary IP family, in a dual-stack cluster.
     pub secondary_cidr: Option<(IpAddr, u8)>,
-    /// The ports that Services may have on nodes.
+    /// The range of node ports that Services may use.
     pub node_ports: RangeInclusive<u16>,
 }
 

@@ -1,4 +1,5 @@
-//! Subresources: one file and one row each. Those that show their object and change a part of it are rows of `validation`'s `subresources.rs`.
+//! The handlers of subresources, each with one file and one row in a table. Subresources that return their object and update a part of it
+//! are rows of `validation`'s `subresources.rs`.
 //!
 //! Upstream: `pkg/registry/core/pod/rest`.
 
@@ -32,7 +33,7 @@ macro_rules! handler {
     };
 }
 
-/// Plural (`*` for any), subresource, handler.
+/// The subresource routes: the plural (`*` for any resource), the subresource and its handler.
 const TABLE: &[(&str, &str, Handler)] = &[
     ("*", "scale", handler!(scale::run)),
     ("pods", "binding", handler!(binding::run)),
@@ -53,15 +54,16 @@ const TABLE: &[(&str, &str, Handler)] = &[
 /// Subresources that are streams.
 const STREAMS: [&str; 5] = ["log", "exec", "attach", "portforward", "proxy"];
 
-/// Whether the response is no object of the API, in whose form the client has a say.
+/// Returns whether the subresource responds with a stream instead of an API object, so that content negotiation does not apply.
 pub(crate) fn has_own_form(info: &RequestInfo) -> bool {
     STREAMS.contains(&info.subresource.as_str())
 }
 
-/// Runs a request for a subresource.
+/// Handles a request for a subresource.
 ///
 /// # Errors
-/// 404 for those that the kind does not have, 405 for verbs that they do not offer.
+///
+/// Returns 404 if the kind does not have the subresource, and 405 if the subresource does not support the verb.
 pub(crate) async fn run(
     core: &Core,
     cx: &Context,

@@ -1,4 +1,4 @@
-//! `serviceaccounts/token` as the pipeline finds it.
+//! Registers `serviceaccounts/token` with the pipeline as a virtual resource.
 //!
 //! Upstream: `pkg/registry/core/serviceaccount/storage/token.go`.
 

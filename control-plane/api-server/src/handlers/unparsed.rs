@@ -30,7 +30,7 @@ fn unread(cx: &Context, resource: &Resource) -> &'static [&'static str] {
     }
 }
 
-/// The default is that of an object that is parsed as a whole.
+/// The parts of an object that stay as JSON text during a write. The default value, with no parts, is for an object that is fully parsed.
 #[derive(Default)]
 pub(crate) struct Unparsed<'a> {
     managed_fields: Option<Cow<'a, [u8]>>,
@@ -38,7 +38,7 @@ pub(crate) struct Unparsed<'a> {
 }
 
 impl<'a> Unparsed<'a> {
-    /// Parses the rest of a stored object of a built-in kind, if it has `managedFields`.
+    /// Splits a stored object of a built-in kind into its parsed value and its unparsed parts. Returns `None` if it has no `managedFields`.
     pub fn split(cx: &Context, resource: &Resource, stored: &'a [u8]) -> Option<(Value, Self)> {
         resource.types.id()?;
         let (list, mut rest) =
@@ -61,7 +61,8 @@ impl<'a> Unparsed<'a> {
         ))
     }
 
-    /// As [`created`](super::field_manager::created); `None` where that must decide.
+    /// Computes a new object's `managedFields` as text, like [`created`](super::field_manager::created). Returns `None` if that function
+    /// must be used instead.
     pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
         let id = resource.types.id()?;
         if object.field(&MANAGED_FIELDS).is_some() || object.map(&["metadata"]).is_none() {
@@ -77,7 +78,8 @@ impl<'a> Unparsed<'a> {
         })
     }
 
-    /// As [`track`](super::field_manager::track), and says whether the list is unchanged. `None` where that must decide.
+    /// Updates the unparsed `managedFields` like [`track`](super::field_manager::track), and returns whether they are unchanged. Returns
+    /// `None` if that function must be used instead.
     pub fn track(
         &mut self,
         cx: &Context,
@@ -112,10 +114,11 @@ impl<'a> Unparsed<'a> {
         }
     }
 
-    /// The bytes that the store holds for the whole object.
+    /// Encodes the whole object, including its unparsed parts, for the store.
     ///
     /// # Errors
-    /// Those of a webhook that converts.
+    ///
+    /// Returns the errors of a conversion webhook.
     pub async fn encode(&self, resource: &Resource, object: &mut Value) -> Result<Bytes, Status> {
         let Some(list) = &self.managed_fields else {
             return resource.encode(object).await;
@@ -136,7 +139,7 @@ impl<'a> Unparsed<'a> {
     }
 }
 
-/// An object in which members of `spec` have the values that `replace` returns for their name and value.
+/// Returns the object's JSON with members of `spec` replaced by the values that `replace` returns for their name and value.
 fn replace_in_spec<'r>(
     json: &[u8],
     mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>,

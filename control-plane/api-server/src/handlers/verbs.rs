@@ -71,7 +71,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     Ok(response)
 }
 
-/// What can only be created, such as a review or a binding, has no Table.
+/// Returns the response forms that a request supports. A resource that can only be created, such as a review or a binding, has no Table.
 fn offered(resource: &Resource, info: &RequestInfo) -> Offered {
     let verbs = match resource.kind.subresource(&info.subresource) {
         Some(part) => part.verbs,
@@ -118,8 +118,8 @@ async fn run_on(
     }
 }
 
-/// Whether a path of this form leads to the kind. Permissions in a namespace were enough to get here, so that nothing but what
-/// is in it may be reached through it.
+/// Returns whether the form of the request's path is valid for the kind. Permissions in a namespace suffice to get here, so a namespaced
+/// path must not reach anything outside that namespace.
 fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
     let scope_matches = if kind.namespaced {
         info.in_namespace || !info.is_named
@@ -130,8 +130,8 @@ fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
     scope_matches && !watches_part && (info.rest.is_empty() || info.subresource == "proxy")
 }
 
-/// A request is moved before it begins, and is as large as the largest thing that it may do. All but the smallest verbs have
-/// a box of their own, so that the others need not carry it.
+/// Dispatches a request to its verb's handler. A request's future is moved before it starts, and is as large as its largest branch, so all
+/// but the smallest verbs are boxed.
 async fn run_verb(
     core: &Core,
     cx: &Context,
@@ -155,7 +155,7 @@ async fn run_verb(
     }
 }
 
-/// Refuses verbs that the kind does not offer, and those that need a namespace or name where there is none.
+/// Rejects verbs that the kind does not support, and verbs that need a namespace or name that the request lacks.
 fn check_verb(resource: &Resource, cx: &Context) -> Result<(), Status> {
     let info = &cx.info;
     let verb = match info.verb {

@@ -1,4 +1,4 @@
-//! Kinds that are asked and not stored (reviews), and subresources that respond to a create with an object.
+//! Handles kinds that are evaluated and not stored (reviews), and subresources that respond to a create with an object.
 //!
 //! Upstream: `pkg/registry/core/componentstatus`.
 
@@ -31,7 +31,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Hands a create to the handler of `plural` (with a subresource behind a slash).
+/// Passes a create to the handler of `plural`, in which a subresource follows a slash.
 pub(crate) async fn create(
     core: &Core,
     cx: &Context,
@@ -69,10 +69,11 @@ pub(crate) async fn create(
     render::value(cx, StatusCode::CREATED, &response)
 }
 
-/// A body that is no stored object: checked against its type, with its defaults.
+/// Decodes a request body that is not a stored object, checks it against its type and sets its defaults.
 ///
 /// # Errors
-/// 400 or 415 for what is no such object; with `fieldValidation=Strict` also for fields that it does not have.
+///
+/// Returns 400 or 415 if the body is not such an object, and with `fieldValidation=Strict` also if it has unknown fields.
 pub(crate) fn body_of(cx: &Context, expected: &Expected<'_>, body: &[u8]) -> Result<Value, Status> {
     let validation = cx.query.field_validation("CreateOptions")?;
     let (mut object, mut found) = decoding::parse(cx.content_type(), body, expected)?;
@@ -103,7 +104,8 @@ pub(crate) fn typed(
     Ok(found)
 }
 
-/// Deprecated in Kubernetes. From this master's checks: without a quorum nobody leads, so none of the three works.
+/// Serves the deprecated ComponentStatus API from this master's health checks. Without a quorum there is no leader, so all three components
+/// are then unhealthy.
 fn component_statuses(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     cx.warn("v1 ComponentStatus is deprecated in v1.19+");
     let problems = core.health.problems();

@@ -1,4 +1,4 @@
-//! How much work a request will be, as far as that shows before it begins.
+//! Estimates the work of a request before it starts.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/flowcontrol/request`.
 
@@ -9,26 +9,26 @@ use crate::endpoints::negotiation::{Accepted, Offered};
 use crate::endpoints::options::Query;
 use crate::handlers::Core;
 
-/// Bytes of an object from which on decoding, checking and encoding it takes milliseconds.
+/// The object size from which decoding, validating and encoding take milliseconds.
 const HEAVY_BYTES: usize = 64 << 10;
-/// Steps of a scan, of some ten nanoseconds each, that take milliseconds.
+/// The number of scan steps from which a request takes milliseconds. One step takes on the order of ten nanoseconds.
 const HEAVY_STEPS: usize = 200_000;
-/// Steps for each object that a scan passes: to find and take it,
+/// The cost, in scan steps, of finding and taking one object.
 const STEPS_PER_OBJECT: usize = 4;
-/// to compare one label,
+/// The cost, in scan steps, of comparing one label of an object.
 const STEPS_PER_LABEL: usize = 1;
-/// to look for one field in its text,
+/// The cost, in scan steps, of searching an object's JSON for one field.
 const STEPS_PER_FIELD: usize = 50;
-/// and to compute what it was at an earlier revision.
+/// The cost, in scan steps, of computing an object's state at an earlier revision.
 const STEPS_INTO_THE_PAST: usize = 20;
-/// Documents that describe everything that is served.
+/// The paths that always count as heavy work, because their documents describe everything that is served.
 const HEAVY_PATHS: [&str; 2] = ["/openapi/", "/metrics"];
 
-/// What one seat stands for: objects of a list,
+/// The number of listed objects that cost one flow control seat.
 const OBJECTS_PER_SEAT: usize = 100;
-/// bytes of a write,
+/// The number of written bytes that cost one flow control seat.
 const BYTES_PER_SEAT: usize = 100_000;
-/// or watches that it notifies, which share one encoding of the event.
+/// The number of notified watches that cost a write one flow control seat. The watches share one encoding of the event.
 const WATCHES_PER_SEAT: usize = 100;
 
 /// The seats that a request needs; its priority level caps them.
@@ -109,12 +109,12 @@ pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {
     }
 }
 
-/// Whether an object is answered as it is stored.
+/// Returns whether the response is the object as it is stored, without conversion to another form or indentation.
 fn is_plain(cx: &Context) -> bool {
     !cx.query.pretty && Accepted::of(&cx.headers, Offered::ALL).is_ok_and(Accepted::is_plain)
 }
 
-/// Steps that a scan takes for each object.
+/// Returns the cost, in scan steps, of evaluating the query on one object.
 fn steps_per_object(query: &Query) -> usize {
     // Every term has its comma, also those within a set.
     let terms = |selector: &str| {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_scanned_counts_with_what_is_asked_of_each() {
+    fn list_cost_grows_with_object_count_and_selector_complexity() {
         check("", 10_000, false);
         check("", 100_000, true);
         check("labelSelector=app%3Dweb", 10_000, false);

@@ -18,7 +18,7 @@ use crate::storage::errors::from_store;
 use crate::storage::event_ttl::EVENTS_PREFIX;
 use crate::storage::store::{Compare, Op, Revision, Txn};
 
-/// Conditions and operations beside the object's own, committed with it (allocated addresses).
+/// Additional conditions and operations that are committed in the same transaction as an object, such as address allocations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExtraOps {
     pub compares: Vec<Compare>,
@@ -26,7 +26,7 @@ pub(crate) struct ExtraOps {
 }
 
 impl ExtraOps {
-    /// Changes another object, if it still is at its resourceVersion.
+    /// Adds an update of another object, conditional on that object's resourceVersion.
     pub fn change(&mut self, resource: &Resource, object: &Value) -> Result<(), Status> {
         let key = storage_key(resource, &resource.key(object.namespace(), object.name()))?;
         self.compares.push(Compare::ModRevision {
@@ -44,15 +44,15 @@ impl ExtraOps {
     }
 }
 
-/// What came of a write.
+/// The outcome of a write's transaction.
 pub(crate) enum Outcome {
-    /// The object as a client gets it.
+    /// The write succeeded. Holds the object for the response.
     Done(Bytes),
-    /// Nothing had to be written, if the object is still as it was read.
+    /// Nothing needs to be written, provided that the object is still as it was read.
     Unchanged,
-    /// The object is not as expected; this is what is there.
+    /// The object has changed since it was read. Holds its current state, or `None` if it does not exist.
     Changed(Option<Arc<CachedObject>>),
-    /// The object is as expected, but a companion's condition did not hold.
+    /// The object is unchanged, but a condition of the extra operations failed.
     ExtraCompareFailed,
 }
 
@@ -61,7 +61,7 @@ fn storage_key(resource: &Resource, key: &str) -> Result<Bytes, Status> {
     Ok([&cache.prefix, key].concat().into())
 }
 
-/// Whether the store holds `value` for an object already. The order of fields does not count.
+/// Returns whether the store already holds `value` for the object, ignoring the order of fields.
 pub(crate) async fn is_stored(
     core: &Core,
     resource: &Resource,
@@ -77,7 +77,7 @@ pub(crate) async fn is_stored(
     }
 }
 
-/// What extensions add to the transaction of a write.
+/// Returns the operations that extensions add to the transaction of a write.
 async fn recorded(
     core: &Core,
     cx: &Context,
@@ -119,7 +119,7 @@ async fn recorded(
         .collect())
 }
 
-/// Puts an object in place of `current`, or where there is none.
+/// Stores an object on the condition that `current` is unchanged or, without `current`, that no object exists.
 pub(crate) async fn put(
     core: &Core,
     cx: &Context,
@@ -165,7 +165,7 @@ pub(crate) async fn put(
     Ok(outcome)
 }
 
-/// Deletes an object that is at `expected`.
+/// Deletes the object on the condition that it is still at the revision at which it was read.
 pub(crate) async fn delete(
     core: &Core,
     cx: &Context,

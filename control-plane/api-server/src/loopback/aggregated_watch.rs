@@ -1,6 +1,6 @@
-//! Watches a resource of another server for callers in the process, as they watch this server's own: a list, then a watch
-//! from there on, and again when the watch cannot go on. Each object has the limits of a request, and is passed on
-//! without its `null`s.
+//! Watches a resource of an aggregated API server for in-process callers, as they watch this server's own resources: it lists, watches from
+//! there, and lists again when the watch cannot resume. Each object is subject to the limits of a request, and is passed on without its
+//! `null`s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,21 +23,21 @@ use crate::endpoints::body::{RequestBody, ResponseBody};
 use crate::handlers::Core;
 use crate::proxy::succeeded;
 
-/// Events that wait for their reader.
+/// The maximum number of events that are buffered for the reader.
 const QUEUE_LENGTH: usize = 256;
-/// Waits between attempts: the first, doubled up to the longest.
+/// The initial backoff between attempts. It doubles up to a maximum.
 const SHORTEST_WAIT: Duration = Duration::from_millis(500);
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
 /// How long a whole list may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Objects that are asked for at once.
+/// The number of objects that are requested per page.
 const PAGE_LENGTH: usize = 500;
-/// Memory that all objects of a resource may take while they are listed.
+/// The maximum memory for all objects of a resource while they are listed.
 const LIST_BYTES_LIMIT: usize = 128 << 20;
 /// The longest event, in bytes.
 const EVENT_BYTES_LIMIT: usize = 16 << 20;
 
-/// All objects of a resource that another server serves, then every change.
+/// Returns a stream of all objects of an aggregated API's resource, followed by every change.
 pub(crate) fn watch(core: Arc<Core>, group: &str, plural: &str) -> WatchStream {
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let reflector = Reflector {
@@ -60,7 +60,7 @@ struct Listed {
 }
 
 impl Listed {
-    /// Returns the continue token.
+    /// Adds the objects of one list page, and returns its continue token.
     fn add_page(&mut self, json: &[u8]) -> Result<String, Status> {
         let page = ListResponse::parse(json).map_err(Status::internal_error)?;
         for item in page.items {
@@ -84,7 +84,7 @@ impl Listed {
     }
 }
 
-/// Nobody listens any more.
+/// The error that the receiver of the watch events was dropped.
 struct Unheard;
 
 struct Reflector {
@@ -142,7 +142,7 @@ impl Reflector {
         self.events.send(event).await.map_err(|_| Unheard)
     }
 
-    /// In the highest version that is served now.
+    /// Returns the resource's path in the highest version that is currently served.
     fn path(&self) -> String {
         let (group, plural) = (&self.group, &self.plural);
         let remote = self.core.aggregator.serves(group, plural);
@@ -230,7 +230,7 @@ impl Reflector {
     }
 }
 
-/// The lines of a stream, without those that are too long: then it ends.
+/// Splits a byte stream into lines. The stream ends at a line that is too long.
 fn lines(
     stream: impl Stream<Item = Result<Bytes, std::io::Error>> + Unpin,
 ) -> impl Stream<Item = Bytes> {
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_add_up_within_the_limits() {
+    fn list_pages_are_accumulated_within_the_size_limits() {
         let mut listed = Listed::default();
         let huge = format!(r#"{{"x": [{}0]}}"#, "0,".repeat(500_000));
         let page = format!(

@@ -25,7 +25,7 @@ pub(crate) struct ExtensionHost {
     pub reader: Arc<dyn ObjectReader>,
 }
 
-/// Whether a header says who calls, for impersonation or for the audit log.
+/// Returns whether a header identifies the caller, for impersonation or for the audit log.
 fn describes_caller(name: &HeaderName) -> bool {
     name == USER_AGENT || name == "x-forwarded-for" || name.as_str().starts_with("impersonate-")
 }
@@ -36,7 +36,7 @@ fn authenticated(caller: &ExtensionRequest<'_>) -> Arc<UserInfo> {
     impersonator.unwrap_or_else(|| Arc::new(caller.user.clone()))
 }
 
-/// Of two kinds with the same name, the one with the lower priority value is meant.
+/// Returns a kind's sort key. Of two kinds with the same name, the one with the lower key takes precedence.
 fn priority(kind: &Kind) -> (bool, bool) {
     (kind.is_custom(), !kind.group.is_empty())
 }

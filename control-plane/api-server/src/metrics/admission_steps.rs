@@ -24,9 +24,9 @@ static PLUGINS: HistogramVec<4> = ApiServer.histogram(
     &SECONDS,
 );
 
-/// One pass over the plugins, until it is dropped.
+/// Times one pass over the admission plugins, which ends when the timer is dropped.
 pub(crate) struct StepTimer {
-    /// `admit` or `validate`.
+    /// The metric label for the admission phase: `admit` or `validate`.
     step: &'static str,
     operation: &'static str,
     rejected: &'static str,

@@ -10,7 +10,7 @@ use component_metrics::Component::ApiServer;
 use component_metrics::{CounterVec, HistogramVec, exponential_buckets};
 
 const BUCKETS: [f64; 15] = exponential_buckets(0.001, 2.0);
-/// Other names stay out of the metrics.
+/// The user names that may appear as metric labels. Other names are left out of the metrics.
 const NAMED_USERS: [&str; 5] = [
     "admin",
     "client",

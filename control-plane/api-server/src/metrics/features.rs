@@ -4,7 +4,8 @@
 
 use component_metrics::{Kind, Page};
 
-/// The stage (empty for GA), whether Xebec has them, and the gates. Those about upstream's internals are left out.
+/// The feature gates in groups: their stage (empty for GA), whether Xebec has the features, and the gates' names. Gates for upstream's
+/// internals are left out.
 const GATES: [(&str, bool, &str); 4] = [
     (
         "",

@@ -87,11 +87,13 @@ static DEPRECATED: Removable<Gauge, 5> = Removable::new(
     &[],
 );
 
-/// Beyond so many series with the code 403, it names no resource: anybody can cause them, and must not use up the metric's limit.
+/// The number of series with the code 403 beyond which new ones name no resource. Any user can cause such series, and must not exhaust the
+/// metric's limit.
 const MAX_FORBIDDEN_SERIES: usize = 2000;
 static FORBIDDEN_SERIES: AtomicUsize = AtomicUsize::new(0);
 
-/// Shows failed reads and writes at zero. The usual rules add errors to slow requests, and a sum with no series is empty.
+/// Initializes the series of failed reads and writes at zero. The usual alerting rules add errors to slow requests, and a sum with no
+/// series is empty.
 pub(super) fn register() {
     for verb in ["GET", "POST"] {
         let labels = ["", "", "", "", "", verb, ""];
@@ -118,7 +120,7 @@ pub(crate) fn remove_resources(is_gone: impl Fn(&str, &str) -> bool) {
     DEPRECATED.retain(|[group, _, plural, ..]| !is_gone(group, plural));
 }
 
-/// The labels that all share, and more.
+/// Concatenates the labels that all request metrics share with further labels.
 const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a str; N] {
     let mut all = [""; N];
     let (first, rest) = all.split_at_mut(shared.len());
@@ -127,17 +129,17 @@ const fn and<'a, const N: usize>(shared: [&'a str; 7], more: &[&'a str]) -> [&'a
     all
 }
 
-/// What a request is about.
+/// The resource or path that a request is counted under.
 enum Target {
-    /// With the index of its subresource.
+    /// A served resource, with the index of the requested subresource, if any.
     Served(Arc<Resource>, Option<usize>),
-    /// Aggregated, just defined, or made up: group, version, resource and subresource.
+    /// A resource that is aggregated, newly defined or nonexistent, given as group, version, resource and subresource.
     Unknown(Box<[String; 4]>),
-    /// One of [`PATHS`], or empty.
+    /// A non-resource path: one of [`PATHS`], or empty for any other.
     Path(&'static str),
 }
 
-/// A request from its head to its response.
+/// Measures a request from the arrival of its head to its response.
 pub(crate) struct RequestTimer {
     started: Instant,
     pub verb: &'static str,
@@ -145,7 +147,7 @@ pub(crate) struct RequestTimer {
     dry_run: &'static str,
     target: Target,
     client: Option<&'static RestClient>,
-    /// That of a request which asks to take it over.
+    /// The request's connection, if the request asks to upgrade it.
     connection: Option<ConnectionGuard>,
 }
 
@@ -172,7 +174,7 @@ impl RequestTimer {
         }
     }
 
-    /// Group, version, resource and subresource.
+    /// Returns the group, version, resource and subresource labels of the request.
     pub fn names(&self) -> [&str; 4] {
         match &self.target {
             Target::Served(resource, part) => {
@@ -202,7 +204,7 @@ impl RequestTimer {
         ]
     }
 
-    /// `waited` is the time that webhooks and flow control took.
+    /// Records the metrics of a finished request. `waited` is the time spent in webhooks and flow control.
     pub fn finish(&self, outcome: &mut Result<Response, Status>, waited: Duration) {
         let took = self.started.elapsed();
         let code = outcome
@@ -245,7 +247,7 @@ impl RequestTimer {
         }
     }
 
-    /// What the control plane itself requests is nothing that a user could migrate.
+    /// Records the use of a deprecated API. The control plane's own requests are not counted, because users cannot migrate them.
     fn record_deprecation(&self) {
         let [group, version, plural, part] = self.names();
         if let (Target::Served(resource, _), None) = (&self.target, self.client)
@@ -273,7 +275,7 @@ impl RequestTimer {
     }
 }
 
-/// Observes the size of a body; that of one in pieces when it ends.
+/// Records the size of a response body. The size of a chunked body is recorded when it ends.
 fn measure(body: &mut ResponseBody, sizes: Arc<Histogram>) {
     if let Some(bytes) = body.size_hint().exact() {
         return sizes.observe(bytes as f64);

@@ -1,9 +1,9 @@
-//! A wrong clock for one process: loaded by `LD_PRELOAD`, it adds an offset to the time of day that `clock_gettime` tells.
-//! Time that only runs on (`CLOCK_MONOTONIC`) stays as it is: that is what a clock that is stepped does to a machine.
+//! Skews the clock of one process: loaded by `LD_PRELOAD`, this library adds an offset to the wall-clock time that `clock_gettime` returns.
+//! Monotonic time (`CLOCK_MONOTONIC`) is unchanged, as on a machine whose clock is stepped.
 //!
-//! The offset, nanoseconds as eight bytes in the machine's order, is in the file that `CLOCK_OFFSET_FILE` names; it is mapped,
-//! so that it can jump while the process runs at no cost. Without the variable or the file the clock is right. Must not
-//! know whose clock it is.
+//! The offset is in nanoseconds, stored as eight bytes in native byte order in the file that `CLOCK_OFFSET_FILE` names. The file is
+//! memory-mapped, so that the offset can change at no cost while the process runs. Without the variable or the file, the clock is correct.
+//! Must not know which program it is loaded into.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -16,7 +16,7 @@ const NANOS: i64 = 1_000_000_000;
 
 type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
 
-/// The mapped offset, for as long as the process lives.
+/// Returns the clock offset from the memory-mapped file, which stays mapped for the life of the process.
 fn shared() -> Option<&'static AtomicI64> {
     static SHARED: OnceLock<Option<&'static AtomicI64>> = OnceLock::new();
     *SHARED.get_or_init(|| {
@@ -41,7 +41,7 @@ fn shared() -> Option<&'static AtomicI64> {
     })
 }
 
-/// The C library's own.
+/// Returns the C library's original `clock_gettime`.
 fn real() -> Option<ClockGettime> {
     static REAL: OnceLock<Option<ClockGettime>> = OnceLock::new();
     *REAL.get_or_init(|| {
@@ -54,10 +54,11 @@ fn real() -> Option<ClockGettime> {
     })
 }
 
-/// Stands before the C library's.
+/// Intercepts the C library's `clock_gettime` and adds the offset to the wall-clock time.
 ///
 /// # Safety
-/// As there: `time` may be written to.
+///
+/// `time` must be valid for writes, as for the C library's function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let Some(real) = real() else {

@@ -1,7 +1,8 @@
-//! A slow disk for one process: loaded by `LD_PRELOAD`, it delays `fsync`, `fdatasync` and `sync_file_range`.
+//! Slows down the disk of one process: loaded by `LD_PRELOAD`, this library delays `fsync`, `fdatasync` and `sync_file_range`.
 //!
-//! The delay, in milliseconds as text, is read for every call from the file that `SLOW_FSYNC_FILE` names, so that it can
-//! change while the process runs. Without the variable or the file nothing is delayed. Must not know whom it slows down.
+//! The delay, in milliseconds as text, is read on every call from the file that `SLOW_FSYNC_FILE` names, so that it can change while the
+//! process runs. Without the variable or the file nothing is delayed.
+//! Must not know which program it is loaded into.
 #![allow(unsafe_code)]
 // Holding up the calling thread is what it is for.
 #![allow(clippy::disallowed_methods)]
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// What a test may ask for at most.
+/// The longest delay that a test can request.
 const MAX_DELAY: Duration = Duration::from_secs(60);
 
 fn delay() {
@@ -31,10 +32,11 @@ fn result(returned: libc::c_long) -> c_int {
     returned as c_int
 }
 
-/// Stands before the C library's.
+/// Intercepts the C library's `fsync` and delays it.
 ///
 /// # Safety
-/// As the system call: any descriptor may be given.
+///
+/// Any descriptor may be passed, as to the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     delay();
@@ -42,10 +44,11 @@ pub unsafe extern "C" fn fsync(fd: c_int) -> c_int {
     result(unsafe { libc::syscall(libc::SYS_fsync, fd) })
 }
 
-/// Stands before the C library's.
+/// Intercepts the C library's `fdatasync` and delays it.
 ///
 /// # Safety
-/// As the system call: any descriptor may be given.
+///
+/// Any descriptor may be passed, as to the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     delay();
@@ -53,10 +56,11 @@ pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     result(unsafe { libc::syscall(libc::SYS_fdatasync, fd) })
 }
 
-/// Stands before the C library's.
+/// Intercepts the C library's `sync_file_range` and delays it.
 ///
 /// # Safety
-/// As the system call: any descriptor and range may be given.
+///
+/// Any descriptor and range may be passed, as to the system call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn sync_file_range(
     fd: c_int,

@@ -148,7 +148,7 @@ fn divert(host: &Host, peer: &Host) -> Result<File> {
     Ok(device)
 }
 
-/// Leaves the calling thread in the namespace.
+/// Opens a TUN device in the network namespace. The calling thread stays in that namespace.
 #[expect(unsafe_code, reason = "a TUN device is created by an ioctl")]
 fn open_tun(namespace: &Path, name: &str) -> Result<File> {
     setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;

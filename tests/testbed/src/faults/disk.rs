@@ -9,7 +9,7 @@ use testbed_core::fill_disk;
 
 use crate::command::output;
 
-/// Enough for the store or a node with its containers, and few enough to be used up in a moment.
+/// The number of inodes on a disk: enough for the store or for a node with its containers, and few enough to exhaust quickly.
 const INODES: u64 = 16_384;
 
 /// A resource that a disk can run out of.
@@ -74,7 +74,7 @@ impl Disk {
         output(shutdown.arg(&self.mount_point)).map(drop)
     }
 
-    /// Mounts what a cut has left. It is a copy, since the former file system may not be released yet.
+    /// Mounts the disk as a power cut has left it. It mounts a copy, because the former file system may not be released yet.
     pub fn restore_power(&self) -> Result<()> {
         let copy = self.image.with_extension("cut");
         let mut cp = Command::new("cp");
@@ -84,7 +84,7 @@ impl Disk {
         self.mount_image()
     }
 
-    /// Takes all that is free now. A disk that another fault has filled stays as it is.
+    /// Uses up all free bytes or inodes of the member's disk. A disk that another fault has filled is left unchanged.
     pub fn fill(&self, resource: Resource) {
         let _ = match resource {
             Resource::Bytes => fill_disk::bytes(&self.mount_point),

@@ -8,7 +8,7 @@ use super::super::{AdmissionContext, admission_plugins};
 use super::*;
 use crate::testing::admission_context;
 
-/// The tolerations of a new pod as `KEY=SECONDS`, where pods without any get these seconds.
+/// Asserts that a new pod with the tolerations `own` ends up with `expect`, written as `KEY=SECONDS`, under the given default seconds.
 async fn check(not_ready: u32, unreachable: u32, own: Value, expect: &[&str]) {
     let context = AdmissionContext {
         default_tolerations: DefaultTolerations {

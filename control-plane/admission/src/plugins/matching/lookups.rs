@@ -1,4 +1,4 @@
-//! What must be looked up to say whether a write matches: once for a write, and only if somebody needs it.
+//! The data that matching a write needs to look up. Each item is looked up lazily, and at most once per write.
 
 use std::sync::{Arc, OnceLock};
 
@@ -35,10 +35,11 @@ impl<'a> Lookups<'a> {
         })
     }
 
-    /// The namespace that the write is in.
+    /// Returns the Namespace object of the write.
     ///
     /// # Errors
-    /// 404 where it is not there.
+    ///
+    /// Returns 404 if the namespace does not exist.
     pub async fn namespace(&self, write: &Attributes) -> Result<&Arc<Value>, Status> {
         let find = async || {
             let name = &write.namespace;
@@ -52,10 +53,11 @@ impl<'a> Lookups<'a> {
         self.namespace.get_or_try_init(find).await
     }
 
-    /// The namespace that expressions may look at: none for cluster-scoped objects, namespaces included.
+    /// Returns the Namespace object that expressions may read, or `None` for cluster-scoped objects, including namespaces.
     ///
     /// # Errors
-    /// 404 where it is not there.
+    ///
+    /// Returns 404 if the namespace does not exist.
     pub async fn own_namespace(&self, write: &Attributes) -> Result<Option<Arc<Value>>, Status> {
         let is_namespace = write.group.is_empty() && write.resource == "namespaces";
         if write.namespace.is_empty() || is_namespace {

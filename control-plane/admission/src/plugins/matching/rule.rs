@@ -12,10 +12,10 @@ pub(super) struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
-    /// Plural and subresource.
+    /// The resources that the rule matches, each as a plural name and a subresource.
     resources: Vec<(String, String)>,
     scope: Scope,
-    /// Names of objects; none are all.
+    /// The object names that the rule matches. An empty list matches all names.
     names: Vec<String>,
 }
 
@@ -56,17 +56,17 @@ impl Rule {
         }
     }
 
-    /// Whether it matches the write, were it one of this group and version.
+    /// Returns whether the rule would match the write if it had this group and version.
     pub fn matches(&self, write: &Attributes, (group, version): (&str, &str)) -> bool {
         has(&self.groups, group) && has(&self.versions, version) && self.may_match(write)
     }
 
-    /// Whether it matches the write, were it one of the right group and version.
+    /// Returns whether the rule matches the write, ignoring group and version.
     pub fn may_match(&self, write: &Attributes) -> bool {
         self.covers_request(write) && (self.names.is_empty() || self.names.contains(&write.name))
     }
 
-    /// The same, were its object also of the right name.
+    /// Returns whether the rule matches the write's operation, resource and scope, ignoring group, version and object name.
     pub fn covers_request(&self, write: &Attributes) -> bool {
         let is = |wanted: &str, given: &str| wanted == ANY || wanted == given;
         let mut resources = self.resources.iter();

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::*;
 use crate::interfaces::{GroupVersionKind, ObjectInterfaces};
 
-/// Two versions of `autoscaling`, and nothing else in more than one.
+/// A test server on which `autoscaling` has two versions, and every other group has one.
 struct TwoVersions;
 
 fn scaler(version: &'static str) -> ResourceMapping {
@@ -84,7 +84,7 @@ fn write(text: &str) -> Attributes {
     }
 }
 
-/// `OPERATION GROUP/VERSION/RESOURCE[/SUBRESOURCE]`, each part a list with commas.
+/// Builds a rule from `OPERATION GROUP/VERSION/RESOURCE[/SUBRESOURCE]`, where each part is a comma-separated list.
 fn rule(text: &str) -> Value {
     let (operations, resource) = text.split_once(' ').expect("a space");
     let parts: Vec<&str> = resource.splitn(3, '/').collect();
@@ -116,7 +116,7 @@ async fn check(webhook: &Value, rows: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn rules_name_operations_groups_versions_and_resources() {
+async fn rules_match_on_operation_group_version_and_resource() {
     check(
         &json!({"rules": [rule("CREATE,UPDATE /v1/pods,pods/status"), rule("* apps/*/*/*")]}),
         &[
@@ -142,7 +142,7 @@ async fn rules_name_operations_groups_versions_and_resources() {
 }
 
 #[tokio::test]
-async fn a_namespace_is_no_namespaced_object() {
+async fn rule_scope_treats_namespaces_as_cluster_scoped() {
     for (scope, expect) in [
         ("*", ["/v1"; 3]),
         ("Cluster", ["-", "/v1", "/v1"]),
@@ -161,7 +161,7 @@ async fn a_namespace_is_no_namespaced_object() {
 }
 
 #[tokio::test]
-async fn a_rule_for_one_version_is_one_for_all() {
+async fn rule_for_one_version_matches_equivalent_versions() {
     let rules = json!([rule("* autoscaling/v2/horizontalpodautoscalers")]);
     let old = "UPDATE autoscaling/v1/horizontalpodautoscalers a/h";
     let new = "UPDATE autoscaling/v2/horizontalpodautoscalers a/h";
@@ -199,7 +199,7 @@ async fn labels_select_objects_and_namespaces() {
 }
 
 #[tokio::test]
-async fn policies_mean_everything_but_what_they_exclude() {
+async fn policy_without_rules_matches_everything_that_it_does_not_exclude() {
     let mut named = rule("DELETE /v1/pods");
     named["resourceNames"] = json!(["p"]);
     let criteria = MatchResources::of_policy(&json!({"excludeResourceRules": [named]}));

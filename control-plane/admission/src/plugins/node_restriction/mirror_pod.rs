@@ -1,4 +1,4 @@
-//! What a pod that a node made itself may hold: nothing by which the node would see other objects of the API.
+//! Restricts mirror pods, which a node creates itself: they must not refer to API objects, to which the node would gain access.
 
 use api_machinery::{ObjectExt, Referent, go_quote};
 use serde_json::Value;
@@ -11,8 +11,8 @@ const NAMED: [(Referent, &str); 3] = [
     (Referent::ConfigMap, "configmaps"),
 ];
 
-/// Volume sources that name no object of the API but what the search for Secrets finds. Any other source is refused, so
-/// that a new one has to be thought about.
+/// The volume sources that refer to no API object, other than Secrets, which are searched for separately. Any other source is rejected, so
+/// that a new one has to be reviewed.
 const PLAIN_VOLUMES: [&str; 24] = [
     "awsElasticBlockStore",
     "azureDisk",
@@ -42,7 +42,7 @@ const PLAIN_VOLUMES: [&str; 24] = [
     "projected",
 ];
 
-/// Sources of volumes, and of projected ones, that do: what they name, in upstream's words.
+/// The volume sources and projected sources that refer to API objects, each with upstream's words for what it refers to.
 const API_VOLUMES: [(&str, &str); 7] = [
     ("configMap", "configmaps (via configmap volumes)"),
     ("secret", "secrets (via secret volumes)"),
@@ -67,10 +67,11 @@ const API_PROJECTIONS: [(&str, &str); 5] = [
 ];
 const PLAIN_PROJECTION: &str = "downwardAPI";
 
-/// The kind of API object that a pod refers to, if there is one.
+/// Returns the kind of API object that the pod refers to, if there is one.
 ///
 /// # Errors
-/// Where it has a volume that is not known.
+///
+/// Fails if the pod has a volume of an unknown type.
 pub fn api_reference(pod: &Value) -> Result<Option<&'static str>, String> {
     for (referent, kind) in NAMED {
         if pod_references(referent).any(pod, &mut |_| true) {

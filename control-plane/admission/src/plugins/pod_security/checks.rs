@@ -1,7 +1,7 @@
 //! The checks of the Pod Security Standards, with upstream's messages.
 //!
-//! Upstream asks less of pods that say `os: windows` or `hostUsers: false`, since its nodes refuse those that they cannot
-//! run so. Nodes here run them like any other pod, so nothing is relaxed.
+//! Upstream relaxes checks for pods with `os: windows` or `hostUsers: false`, because its nodes reject such pods if they cannot run them
+//! that way. Nodes here run them like any other pod, so nothing is relaxed.
 //!
 //! Upstream: `staging/src/k8s.io/pod-security-admission/policy`.
 
@@ -14,11 +14,11 @@ use super::Level::{self, Baseline, Restricted};
 use super::Policy;
 use crate::plugins::containers;
 
-/// Reason and detail of what a check finds in a pod, by the standards of a minor version.
+/// A check of a pod against the standards of a minor version. It returns the reason and detail of a violation.
 type Check = fn(&Value, u32) -> Option<(String, String)>;
 
-/// Level and minor version from which a check counts, and the version from which `restricted` has a stricter one in its
-/// place; in the order of messages.
+/// All checks, in the order of their messages. Each has its level, the minor version from which it applies, and the version from which a
+/// stricter check of `restricted` replaces it.
 const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
     (Baseline, 0, None, |pod, _| app_armor(pod)),
     (Baseline, 0, Some(22), |pod, _| capabilities_baseline(pod)),
@@ -42,7 +42,7 @@ const CHECKS: [(Level, u32, Option<u32>, Check); 19] = [
     (Restricted, 19, None, |pod, _| seccomp_restricted(pod)),
 ];
 
-/// What a check found.
+/// A violation of one Pod Security check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Violation {
     pub(super) reason: String,
@@ -60,7 +60,7 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// What in a pod (its metadata and spec) a policy does not allow.
+/// Returns the violations of the policy in the pod's metadata and spec.
 pub(super) fn violations(policy: Policy, pod: &Value) -> Vec<Violation> {
     let minor = policy.minor.unwrap_or(u32::MAX);
     let checks = CHECKS.iter().filter(|(level, since, replaced, _)| {
@@ -106,7 +106,7 @@ fn uses(count: usize) -> &'static str {
     if count == 1 { "uses" } else { "use" }
 }
 
-/// `pod and containers "a", "b"`: who set something; empty if nobody.
+/// Names the pod and the containers that set a field, as in `pod and containers "a", "b"`. The result is empty if none did.
 fn setters(pod_did: bool, names: &[String]) -> String {
     let mut who = Vec::new();
     if pod_did {
@@ -181,7 +181,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// Containers that add a capability beyond `allowed`, and which.
+/// Returns the containers that add capabilities beyond `allowed`, and those capabilities.
 fn added(pod: &Value, allowed: &[&str]) -> (Vec<String>, BTreeSet<String>) {
     let beyond = |c: &Value| -> Vec<String> {
         let added = c
@@ -430,7 +430,7 @@ fn seccomp_restricted(pod: &Value) -> Option<(String, String)> {
     })
 }
 
-/// Each with the minor version from which it is allowed.
+/// The safe sysctls, each with the minor version from which it is allowed.
 const SAFE_SYSCTLS: [(&str, u32); 12] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),

@@ -31,7 +31,7 @@ pub(super) struct Exemptions {
 }
 
 impl Exemptions {
-    /// Why a pod is exempt, as the audit log has it.
+    /// Returns the reason why a pod is exempt, in the words of the audit log, or `None` if it is not exempt.
     pub(super) fn reason(&self, namespace: &str, user: &str, pod: &Value) -> Option<&'static str> {
         let reasons = [
             ("namespace", &self.namespaces, namespace),

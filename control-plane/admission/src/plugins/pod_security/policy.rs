@@ -1,4 +1,4 @@
-//! The labels of a namespace: which level a mode asks for, and whether they can be read.
+//! Parses and validates a namespace's Pod Security labels, which set the level of each mode.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ pub(super) const LEVELS: &str = "must be one of privileged, baseline, restricted
 pub(super) const VERSIONS: &str = "must be \"latest\" or \"v1.x\"";
 pub(super) const MODES: [&str; 3] = ["enforce", "audit", "warn"];
 
-/// A level of the standards.
+/// A level of the Pod Security Standards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     #[default]
@@ -30,7 +30,7 @@ impl Level {
     }
 }
 
-/// What one mode asks for. `Display` gives it as messages do, e.g. `baseline:latest`.
+/// The level and version of the Pod Security Standards for one mode. `Display` formats it as in messages, such as `baseline:latest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) level: Level,
@@ -57,7 +57,7 @@ fn label<'a>(namespace: &'a Value, name: &str) -> Option<&'a str> {
     labels.get(&format!("{PREFIX}{name}"))?.as_str()
 }
 
-/// The policy of each mode.
+/// The Pod Security policy of each mode: enforce, audit and warn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Policies {
     pub(super) enforce: Policy,
@@ -66,7 +66,7 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    /// These defaults, overridden by a namespace's labels.
+    /// Returns these default policies, overridden by the namespace's labels.
     pub(super) fn in_namespace(self, namespace: &Value) -> Self {
         let of = |mode, version, default: Policy, unknown| Policy {
             level: label(namespace, mode)
@@ -103,7 +103,7 @@ pub(super) fn is_version(text: &str) -> bool {
     text == "latest" || minor_version(text).is_some()
 }
 
-/// What is wrong with a namespace's labels.
+/// Returns the validation errors of a namespace's Pod Security labels.
 pub(super) fn label_errors(namespace: &Value) -> Vec<FieldError> {
     let metadata = FieldPath::root("metadata");
     let labels = metadata.child("labels");

@@ -12,7 +12,7 @@ use super::GROUP;
 use super::policy::Policy;
 use crate::plugins::matching::MatchResources;
 
-/// What a binding does with what a policy refuses.
+/// A binding's `validationActions`, which say what happens when a validation fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Actions {
     pub deny: bool,
@@ -22,16 +22,16 @@ pub(super) struct Actions {
 
 pub(super) struct Binding {
     pub name: String,
-    /// None: whatever its policy is about.
+    /// The binding's match criteria. With `None`, the binding matches everything that its policy matches.
     pub criteria: Option<MatchResources>,
-    /// `paramRef`.
+    /// The binding's `paramRef`.
     pub params: Option<Value>,
     pub actions: Actions,
-    /// As audit annotations show them.
+    /// The binding's validation actions, as audit annotations show them.
     pub action_names: Value,
 }
 
-/// A policy that is bound.
+/// A policy together with its bindings.
 pub(super) struct Hook {
     pub policy: Arc<Policy>,
     pub bindings: Vec<Binding>,

@@ -1,4 +1,4 @@
-//! Mutating policies: one after the other, each sees what those before it made of the object.
+//! Applies mutating policies in sequence, so that each one sees the changes of those before it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/policy/mutating`.
 
@@ -23,15 +23,15 @@ use crate::plugins::versioned_attributes::VersionedAttributesCache;
 
 const PLUGIN: &str = MutatingPolicies::NAME;
 
-/// Why a policy could not do its part.
+/// The reason why a mutating policy could not be applied.
 enum Failure {
-    /// The policy's failure policy decides.
+    /// An error that the policy's `failurePolicy` may ignore.
     OfPolicy(String),
-    /// The write fails in any case.
+    /// An error that fails the write regardless of the `failurePolicy`.
     Fatal(Status),
 }
 
-/// What went wrong so far, with the policies that do not ignore it.
+/// The errors so far of the policies that do not ignore failures.
 #[derive(Default)]
 struct Failures(Vec<(String, Reason)>);
 
@@ -51,8 +51,11 @@ impl Failures {
         self.0.push((message, reason));
     }
 
+    /// Converts the collected failures into the result of the write.
+    ///
     /// # Errors
-    /// All failures; the first one gives message and reason.
+    ///
+    /// Returns a status with all failures as its causes, and with the message and reason of the first.
     fn conclude(self, write: &Attributes) -> Result<(), Status> {
         let Some((message, reason)) = self.0.first() else {
             return Ok(());
@@ -69,10 +72,11 @@ impl Failures {
     }
 }
 
-/// Changes a write by all policies that are about it.
+/// Applies all matching mutating policies to a write.
 ///
 /// # Errors
-/// Where one of them fails that must not, or leaves something that is no object of the kind.
+///
+/// Fails if a policy that does not ignore failures fails, or if a policy produces an invalid object of the kind.
 pub(super) async fn run(
     shared: &Shared,
     hooks: &[Hook],
@@ -122,7 +126,7 @@ pub(super) async fn run(
     failures.conclude(write)
 }
 
-/// Identifies an invocation.
+/// Returns the id by which reinvocation tracks this invocation.
 fn id(invocation: &Invocation<'_>) -> String {
     let params = invocation.params.as_deref();
     let (namespace, name) = params.map_or(("", ""), |p| (p.namespace(), p.name()));
@@ -130,7 +134,7 @@ fn id(invocation: &Invocation<'_>) -> String {
     format!("{policy}/{binding}/{namespace}/{name}")
 }
 
-/// The write's object as one policy wants it; none if it leaves it as it is.
+/// Returns the write's object as mutated by one policy, or `None` if the policy does not change it.
 async fn change(
     shared: &Shared,
     invocation: &Invocation<'_>,
@@ -188,7 +192,7 @@ async fn change(
     converted.map(Some)
 }
 
-/// What all mutations of one invocation have in common.
+/// The context that all mutations of one policy invocation share.
 struct Step<'s> {
     shared: &'s Shared,
     policy: &'s Policy,
@@ -197,7 +201,7 @@ struct Step<'s> {
 }
 
 impl Step<'_> {
-    /// The object after one mutation; none where that leaves it as it is.
+    /// Returns the object after one mutation, or `None` if the mutation does not change it.
     fn mutated(
         &self,
         change: Change,
@@ -227,7 +231,7 @@ impl Step<'_> {
         }
     }
 
-    /// What the expression states, as JSON.
+    /// Evaluates a mutation's expression, and returns its value as JSON.
     fn stated(
         &self,
         expression: &Expression,

@@ -1,4 +1,4 @@
-//! The objects that a binding gives to its policy: one by name, or all that a selector finds.
+//! Finds the parameter objects that a binding passes to its policy: one by name, or all that match a selector.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::Shared;
 use crate::interfaces::{GroupVersionKind, ObjectInterfaces, ResourceMapping};
 
-/// The kind of the objects that a policy's bindings may give it.
+/// A policy's `paramKind`: the kind of the parameter objects that its bindings may pass to it.
 #[derive(Clone, Debug)]
 pub(super) struct ParamKind(GroupVersionKind);
 
-/// Where objects of a kind are.
+/// The API resource that serves a policy's parameter objects.
 pub(super) struct ParamResource {
     mapping: ResourceMapping,
     is_namespaced: bool,
@@ -29,8 +29,11 @@ impl ParamKind {
         })
     }
 
+    /// Resolves the parameter kind to its resource.
+    ///
     /// # Errors
-    /// Where nothing of the kind is served.
+    ///
+    /// Fails if the kind is not served.
     pub fn find(&self, interfaces: &dyn ObjectInterfaces) -> Result<ParamResource, String> {
         let (mapping, is_namespaced) = interfaces.resource_of(&self.0).ok_or_else(|| {
             let GroupVersionKind {
@@ -54,10 +57,11 @@ fn split(api_version: &str) -> (&str, &str) {
 }
 
 impl ParamResource {
-    /// The objects that `paramRef` selects, for a write in a namespace.
+    /// Returns the objects that `paramRef` selects, for a write in `namespace`.
     ///
     /// # Errors
-    /// Why the binding cannot be used.
+    ///
+    /// Returns the reason why the binding cannot be used.
     pub async fn collect(
         &self,
         shared: &Shared,
@@ -95,7 +99,7 @@ impl ParamResource {
         Ok(params)
     }
 
-    /// The namespace to look in; empty for cluster-scoped objects.
+    /// Returns the namespace in which to look for parameter objects, or an empty string if they are cluster-scoped.
     fn namespace<'n>(&self, reference: &'n Value, writes: &'n str) -> Result<&'n str, String> {
         match (self.is_namespaced, reference.text(&["namespace"])) {
             (false, "") => Ok(""),
@@ -110,7 +114,7 @@ impl ParamResource {
         }
     }
 
-    /// An object as the policy knows its kind: the cache has the stored version.
+    /// Converts a parameter object from the stored version, which the cache has, to the version that the policy expects.
     async fn converted(
         &self,
         interfaces: &dyn ObjectInterfaces,

@@ -14,7 +14,7 @@ pub(super) struct Validation {
     pub test: Expression,
     pub message: String,
     pub message_expression: Option<Expression>,
-    /// Empty for the default.
+    /// The status reason with which a failed validation is reported, or empty for the default reason.
     pub reason: String,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct AuditAnnotation {
     pub value: Expression,
 }
 
-/// What a mutation does with its expression's value.
+/// How a mutation applies the value of its expression to the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Patch,
@@ -34,16 +34,16 @@ pub(super) struct Policy {
     pub name: String,
     pub criteria: MatchResources,
     pub conditions: Conditions,
-    /// `failurePolicy: Ignore`.
+    /// Whether the policy has `failurePolicy: Ignore`.
     pub ignores_failures: bool,
     pub params: Option<ParamKind>,
     variables: Vec<(String, Program)>,
     pub validations: Vec<Validation>,
     pub annotations: Vec<AuditAnnotation>,
     pub mutations: Vec<(Change, Expression)>,
-    /// `reinvocationPolicy: IfNeeded`.
+    /// Whether the policy has `reinvocationPolicy: IfNeeded`.
     pub is_asked_again: bool,
-    /// By any expression but the conditions.
+    /// The variables that the policy's expressions read, apart from its match conditions.
     pub reads: UsedVariables,
 }
 
@@ -91,10 +91,11 @@ impl Policy {
         }
     }
 
-    /// Whether the match conditions hold. They know neither the namespace nor the policy's variables.
+    /// Returns whether the policy's match conditions hold. They can read neither the namespace nor the policy's variables.
     ///
     /// # Errors
-    /// Why that cannot be said.
+    ///
+    /// Fails if the conditions cannot be evaluated.
     pub fn matches_conditions(
         &self,
         source: &ActivationSource<'_>,
@@ -112,7 +113,7 @@ impl Policy {
             .hold(&activation.value("namespaceObject", cel::Value::Null))
     }
 
-    /// What the policy's expressions may use. Messages have no `authorizer`.
+    /// Builds the CEL activation for the policy's expressions. Message expressions get no `authorizer`.
     pub fn activation<'v>(
         &'v self,
         source: &'v ActivationSource<'_>,

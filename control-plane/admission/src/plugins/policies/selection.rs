@@ -1,4 +1,4 @@
-//! Which policies a write concerns, for which of their bindings, and with which objects of parameters.
+//! Selects the policies, bindings and parameter objects that apply to a write.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::policy::Policy;
 use crate::interfaces::{Attributes, ResourceMapping};
 use crate::plugins::matching::Lookups;
 
-/// A policy that a write concerns, for one binding and one object of parameters.
+/// A policy that matches a write, with one of its bindings and one parameter object.
 pub(super) struct Invocation<'h> {
     pub policy: &'h Policy,
     pub binding: &'h Binding,
@@ -20,7 +20,7 @@ pub(super) struct Invocation<'h> {
     pub params: Option<Arc<Value>>,
 }
 
-/// A policy that cannot be asked, or not for this binding.
+/// A policy, or one of its bindings, that is misconfigured and cannot be evaluated.
 pub(super) struct Misconfigured<'h> {
     pub policy: &'h Policy,
     pub binding: Option<&'h Binding>,
@@ -30,7 +30,7 @@ pub(super) struct Misconfigured<'h> {
 
 pub(super) type Selected<'h> = Result<Invocation<'h>, Misconfigured<'h>>;
 
-/// All that a write concerns, in order.
+/// Returns the invocations of all policies that match the write, in order.
 pub(super) async fn select<'h>(
     shared: &Shared,
     hooks: &'h [Hook],
@@ -84,7 +84,8 @@ pub(super) async fn select<'h>(
     selected
 }
 
-/// The objects of parameters that a binding gives its policy for a write; none at all where the binding does not mean it.
+/// Returns the parameter objects that a binding passes to its policy for a write. The list is empty if the binding does not match the
+/// write.
 async fn params(
     shared: &Shared,
     binding: &Binding,

@@ -19,19 +19,19 @@ use crate::plugins::matching::Lookups;
 use crate::plugins::versioned_attributes::VersionedAttributesCache;
 use crate::recorder::AuditLevel;
 
-/// Bytes of a message that an expression may make.
+/// The maximum size of a message that an expression may produce, in bytes.
 const MAX_MESSAGE: usize = 5 << 10;
-/// Bytes of an audit annotation; more is cut off.
+/// The maximum size of an audit annotation, in bytes. Longer ones are truncated.
 const MAX_ANNOTATION: usize = 10 << 10;
 
 /// A validation that does not hold, or could not be evaluated.
 #[derive(Clone, Debug)]
 struct Failure {
-    /// Its index among the policy's.
+    /// The index of the validation within its policy.
     index: usize,
     message: String,
     reason: String,
-    /// As metrics name it.
+    /// The error type, as the label of the metrics.
     error_type: &'static str,
 }
 
@@ -46,12 +46,12 @@ impl Failure {
     }
 }
 
-/// What has been found about a write so far.
+/// The denial and the audit annotations that the validating policies have produced for a write so far.
 #[derive(Default)]
 struct Findings {
     /// The first rejection; the others are not shown.
     denial: Option<(String, String)>,
-    /// The audit annotations of policies, by key. Several bindings may say several things.
+    /// The policies' audit annotations, by key. Several bindings may give different values for one key.
     annotations: BTreeMap<String, Vec<String>>,
 }
 
@@ -90,10 +90,11 @@ impl Findings {
     }
 }
 
-/// Holds a write against all policies.
+/// Validates a write against all matching policies.
 ///
 /// # Errors
-/// The first denial.
+///
+/// Returns the first denial.
 pub(super) async fn run(shared: &Shared, hooks: &[Hook], write: &Attributes) -> Result<(), Status> {
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
     let mut findings = Findings::default();
@@ -155,7 +156,7 @@ fn denied(write: &Attributes, message: String, reason: &str) -> Status {
     })
 }
 
-/// Evaluates a policy for one of its bindings and one object of parameters.
+/// Evaluates a policy for one of its bindings and one parameter object.
 fn evaluate(
     invocation: &Invocation<'_>,
     source: &ActivationSource<'_>,
@@ -184,7 +185,7 @@ fn evaluate(
     }
 }
 
-/// Does what the binding says about a failure.
+/// Carries out the binding's validation actions for a failed validation.
 fn act(
     invocation: &Invocation<'_>,
     failure: &Failure,
@@ -225,10 +226,11 @@ fn act(
     }
 }
 
-/// The validations that fail.
+/// Returns the policy's validations that fail.
 ///
 /// # Errors
-/// Where all of them together cost too much.
+///
+/// Fails if the validations together exceed the cost budget.
 fn failures(
     policy: &Policy,
     source: &ActivationSource<'_>,
@@ -264,7 +266,8 @@ fn failures(
     Ok(failures.collect())
 }
 
-/// What is said when a validation does not hold: what its expression makes of the write, else its text, else the expression.
+/// Returns the message for a failed validation: the result of its `messageExpression`, or else its `message`, or else the text of its
+/// expression.
 fn message(
     policy: &Policy,
     validation: &Validation,

@@ -1,7 +1,7 @@
-//! Gives back what is no longer used: the resource quota controller. Runs where the leader runs.
+//! The resource quota controller, which releases quota that is no longer used. It runs on the leader.
 //!
-//! What is made and changed is counted as it is written. This recounts a namespace when something in it has gone or ended,
-//! when a quota has changed, and all of them now and then.
+//! Admission counts creates and updates as they are written. This controller recounts a namespace when an object in it is deleted or has
+//! terminated and when a quota changes, and recounts all namespaces periodically.
 //!
 //! Upstream: `pkg/controller/resourcequota`.
 
@@ -21,18 +21,18 @@ use tokio_stream::StreamMap;
 use super::count::{MEASURED, counted, quota_status};
 
 const QUOTAS: &str = "resourcequotas";
-/// Recounts everything this often, as upstream.
+/// The interval at which all quotas are recounted, as upstream.
 const RESYNC: Duration = Duration::from_secs(300);
-/// After this, a quota that could not be written is counted again, and a resource that was not served is looked for.
+/// The delay before a quota whose update failed is recounted, and before a resource that was not served is looked up again.
 const RETRY: Duration = Duration::from_secs(1);
-/// Events that are taken together.
+/// The maximum number of watch events that are processed in one batch.
 const BATCH: usize = 65_536;
-/// After a recount, the next waits this many times as long as it took, up to a limit: a namespace is not counted again for each
-/// pod that goes. No write is refused because of the wait, since admission recounts first.
+/// The pause after a recount, as a multiple of its duration and up to a limit, so that a namespace is not recounted for each deleted pod.
+/// The pause rejects no write, because admission recounts first.
 const RECOUNT_PAUSE_FACTOR: u32 = 10;
 const RECOUNT_PAUSE_LIMIT: Duration = Duration::from_secs(5);
 
-/// By group and plural: the namespaces in which something may have been freed.
+/// One stream for each watched group and plural. It yields the namespaces in which quota may have been freed.
 type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
 
 /// Watches what quotas count and corrects their status. Ends only when it is dropped.
@@ -112,7 +112,8 @@ fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static
         .boxed())
 }
 
-/// Watches what quotas count now, and nothing else. False while a resource is not served: its CRD may come later.
+/// Updates `watches` to exactly the resources that quotas currently count. Returns false while one of them is not served, because its CRD
+/// may come later.
 fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watches) -> bool {
     let quotas = reader.list("", QUOTAS, None);
     let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
@@ -136,7 +137,7 @@ fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watch
     all_served
 }
 
-/// The namespace in which an event may have freed something; empty for all.
+/// Returns the namespace in which the event may have freed quota. An empty name stands for all namespaces.
 fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     let (json, gone) = match event {
         RawEvent::Deleted { json } => (json, true),
@@ -168,7 +169,7 @@ fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     scan::metadata_text(json, "namespace").map(String::from)
 }
 
-/// Whether a quota's status is about what its spec limits.
+/// Returns whether a quota's status has the hard limits of its spec, and a usage for each of them.
 fn is_counted(quota: &Value) -> bool {
     let hard = quota.field(&["spec", "hard"]).and_then(Value::as_object);
     let used = quota.field(&["status", "used"]);
@@ -179,7 +180,8 @@ fn is_counted(quota: &Value) -> bool {
         })
 }
 
-/// Whether the pod's spec was changed. A smaller size frees resources when the status shows it, and no condition need tell of that.
+/// Returns whether the pod's spec was changed. A downsized pod frees quota once its status shows the new size, which no condition need
+/// announce.
 fn may_be_resized(pod: &[u8]) -> bool {
     scan::find(pod, &["metadata", "generation"]).is_some_and(|generation| generation != b"1")
 }
@@ -189,7 +191,7 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
     texts.any(|text| memchr::memmem::find(json, text.as_bytes()).is_some())
 }
 
-/// Writes what the quota's status should be. After an error it must be counted again.
+/// Recounts a quota, and updates its status if that differs. After an error, the quota must be recounted.
 async fn correct(
     client: &Client,
     reader: &Arc<dyn ObjectReader>,

@@ -1,4 +1,4 @@
-//! The usage of a whole namespace, counted from the watch caches: what a quota's status should say.
+//! Counts the usage of a whole namespace from the watch caches, to compute a quota's correct status.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{devices, scope, to_value, usage};
 
-/// Kinds with more to count than their objects.
+/// The resources whose quota usage consists of more than the number of their objects.
 pub(super) const MEASURED: [&str; 7] = [
     "pods",
     "services",
@@ -36,7 +36,7 @@ pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-/// What the namespace of `quota` uses of each resource that it limits.
+/// Returns the usage, in the quota's namespace, of each resource that the quota limits.
 pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
     let hard = quantities(quota.field(&["spec", "hard"]));
     let mut used: ResourceList = hard
@@ -63,7 +63,7 @@ pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
     used
 }
 
-/// The status that a quota should have by the caches; none if it has it.
+/// Computes the quota's status from the caches, and returns `None` if the quota already has that status.
 pub(super) fn quota_status(reader: &dyn ObjectReader, quota: &Value) -> Option<Value> {
     let used = usage(reader, quota);
     let held = quantities(quota.field(&["status", "used"]));

@@ -1,4 +1,4 @@
-//! What a ResourceClaim uses of a quota: devices by class, also under the names of extended resources.
+//! Computes the quota usage of a ResourceClaim: its devices by class, also under the names of extended resources.
 //!
 //! Upstream: `pkg/quota/v1/evaluator/core/resource_claims.go`.
 
@@ -15,10 +15,10 @@ pub(super) const GROUP: &str = "resource.k8s.io";
 pub(super) const CLAIMS: &str = "resourceclaims";
 const PER_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/";
-/// What `allocationMode: All` counts as: the most that a claim can have.
+/// The number of devices that `allocationMode: All` counts as, which is the maximum for a claim.
 const ALL: i64 = 32;
 
-/// Whether claims count towards the quota resource, other than by their number.
+/// Returns whether ResourceClaims count towards the quota resource `name`, other than as an object count.
 pub(super) fn counts(name: &str) -> bool {
     name.ends_with(PER_CLASS) || usage::is_extended_request(name)
 }
@@ -43,7 +43,7 @@ pub(super) fn of_claim(reader: &dyn ObjectReader, claim: &Value) -> ResourceList
     usage
 }
 
-/// The most devices of each class that the claim can get.
+/// Returns the maximum number of devices of each class that the claim can be allocated.
 fn by_class(claim: &Value) -> ResourceList {
     let mut total = ResourceList::new();
     for request in claim.list(&["spec", "devices", "requests"]) {
@@ -74,8 +74,8 @@ fn owner(claim: &Value) -> Option<&Value> {
     owners.find(|owner| owner["controller"] == true && owner["kind"] == "Pod")
 }
 
-/// What was counted for the pod already, if this is the one claim that stands for its extended resources. Users can make
-/// claims that look so: only the one that the pod names, or else its oldest, is believed.
+/// Returns the usage already charged to the claim's pod, if this claim represents the pod's extended resources. Users can forge such
+/// claims, so only the claim that the pod names, or else its oldest, is accepted.
 fn pod_usage(reader: &dyn ObjectReader, claim: &Value) -> Option<ResourceList> {
     let reference = owner(claim).filter(|_| is_for_extended_resources(claim))?;
     let pod = reader.get("", "pods", claim.namespace(), reference.text(&["name"]))?;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_counts_with_the_most_that_it_can_get() {
+    fn claim_is_charged_for_the_maximum_devices_that_it_can_get() {
         let claim = json!({"spec": {"devices": {"requests": [
             {"exactly": {"deviceClassName": "a", "count": 2}},
             {"firstAvailable": [{"deviceClassName": "a", "count": 3}, {"deviceClassName": "a", "count": 1},
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_was_counted_with_is_spared_to_one_claim() {
+    fn extended_resources_charged_to_a_pod_are_deducted_from_only_one_claim() {
         let objects = Objects::default();
         let class =
             json!({"metadata": {"name": "a"}, "spec": {"extendedResourceName": "example.com/gpu"}});

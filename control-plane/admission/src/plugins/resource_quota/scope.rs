@@ -1,4 +1,4 @@
-//! Scopes: which pods (and claims) a quota is about.
+//! Quota scopes, which select the pods and claims that a quota applies to.
 
 use api_machinery::ObjectExt;
 use component_helpers::{Operator, QosClass, pod_qos};
@@ -39,7 +39,7 @@ fn pod_matches(scope: &Value, pod: &Value) -> bool {
     }
 }
 
-/// A claim that goes from one class to another counts for both.
+/// Returns whether a claim matches a scope by its volume attributes class. A claim that is moving between two classes matches both.
 fn claim_selected(scope: &Value, claim: &Value) -> bool {
     let classes = [
         &["spec", "volumeAttributesClassName"][..],

@@ -1,4 +1,4 @@
-//! What a quota says to a write, and what becomes of its status: objects in, a message or the new usage out.
+//! Table tests of the ResourceQuota plugin: for given objects, a write yields a rejection message or the new usage.
 
 use api_client::fake::Objects;
 use auth::UserInfo;
@@ -53,7 +53,7 @@ async fn plan_commit(
 }
 
 #[tokio::test]
-async fn quotas_are_counted() {
+async fn writes_are_charged_to_the_quota_and_rejected_beyond_it() {
     let objects = Arc::new(Objects::default());
     let pods = async |pod| plan_commit(&objects, "pods", pod).await;
     assert_eq!(pods(pod("p", None)).await, Ok(Value::Null), "no quota");
@@ -84,9 +84,9 @@ async fn quotas_are_counted() {
     );
 }
 
-/// A resizer allocates capacity before the claim has it.
+/// A status update must be counted, because a resizer allocates capacity before the claim has it.
 #[test]
-fn what_a_resizer_takes_counts() {
+fn claim_status_updates_by_a_resizer_are_checked_against_quota() {
     let handles = |field: &str, value: Value| {
         let attributes = Attributes {
             operation: Operation::Update,

@@ -1,4 +1,4 @@
-//! What one object uses of each quota resource.
+//! Computes one object's usage of each quota resource.
 //!
 //! Upstream: `pkg/quota/v1/evaluator/core`.
 
@@ -13,7 +13,7 @@ use validation::{is_extended_resource_name, is_pod_terminal};
 
 use super::devices;
 
-/// Kinds that are also counted under their plain name.
+/// The resources whose objects are also counted under their plain name, without `count/`.
 const PLAIN_NAMES: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -34,7 +34,7 @@ const COMPUTE: [&str; 9] = [
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-/// Where a quota tracks these, every container must set them.
+/// The quota resources that every container must set if a quota tracks them.
 const MUST_BE_SET: [&str; 6] = [
     "cpu",
     "memory",
@@ -50,7 +50,7 @@ fn one() -> Quantity {
     Quantity::from_integer(1, QuantityFormat::DecimalSi)
 }
 
-/// `count/RESOURCE.GROUP`.
+/// Returns the name of a resource's object count quota, `count/RESOURCE.GROUP`.
 fn count_name(group: &str, resource: &str) -> String {
     if group.is_empty() {
         format!("count/{resource}")
@@ -82,7 +82,8 @@ pub(super) fn is_extended_request(name: &str) -> bool {
     name.strip_prefix("requests.").is_some_and(is_extended)
 }
 
-/// Each DeviceClass implies an extended resource too. Upstream: `IsDRAExtendedResourceName`.
+/// Returns whether the name is an extended resource, including the one that each DeviceClass implies. Upstream:
+/// `IsDRAExtendedResourceName`.
 fn is_extended(resource: &str) -> bool {
     is_extended_resource_name(resource) || resource.starts_with(DEVICE_CLASS_PREFIX)
 }
@@ -93,7 +94,7 @@ fn is_huge_pages(name: &str) -> bool {
         .starts_with("hugepages-")
 }
 
-/// What one object uses.
+/// Returns one object's usage of each quota resource.
 pub(super) fn of(
     reader: &dyn ObjectReader,
     group: &str,
@@ -123,7 +124,7 @@ pub(super) fn of(
     usage
 }
 
-/// A pod that has ended, or should have, gives back what it used.
+/// Returns whether the pod has terminated or its deletion grace period has passed, so that it no longer uses quota.
 fn is_over(pod: &Value) -> bool {
     if is_pod_terminal(pod) {
         return true;
@@ -217,7 +218,7 @@ fn of_claim(claim: &Value) -> ResourceList {
     usage
 }
 
-/// The message about what the pod's containers must set for a quota that tracks `tracked`; none if nothing is missing.
+/// Returns an error message if the pod's containers do not set the requests or limits that a quota on `tracked` requires.
 pub(super) fn missing_requests(pod: &Value, tracked: &[&String]) -> Option<String> {
     if pod["spec"]["resources"]
         .as_object()

@@ -7,23 +7,26 @@ use api_machinery::pod_references;
 
 const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 const EPHEMERAL: &str = "ephemeralContainers";
-/// Lists of containers, and what upstream calls their elements.
+/// The pod's container lists, each with upstream's term for its elements.
 const CONTAINERS: [(&str, &str); 3] = [
     ("initContainers", "init container"),
     ("containers", "container"),
     (EPHEMERAL, "ephemeral container"),
 ];
 
-/// What is looked at in a pod.
+/// The part of a pod whose Secret references are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Whole,
-    /// The rest was looked at when the pod was created.
+    /// Only the ephemeral containers. The rest of the pod was checked when it was created.
     EphemeralContainers,
 }
 
+/// Checks that the given part of the pod uses only Secrets that its service account lists.
+///
 /// # Errors
-/// The message about the first Secret that the account does not list.
+///
+/// Returns a message about the first Secret that is not listed.
 pub(super) fn check(account: &Value, pod: &Value, part: Part) -> Result<(), String> {
     let annotation = account.text(&["metadata", "annotations", ANNOTATION]);
     if api_machinery::parse_bool(annotation) != Some(true) {

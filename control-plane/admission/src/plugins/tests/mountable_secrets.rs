@@ -4,7 +4,7 @@ use super::*;
 
 const BY: &str = "is not allowed because service account limited does not reference that";
 
-/// A pod's spec that names this Secret somewhere.
+/// A function that builds a pod spec which refers to the named Secret in some field.
 type PodSpecWith = fn(&str) -> Value;
 
 fn cluster() -> Cluster {
@@ -86,7 +86,7 @@ async fn pods_use_the_secrets_that_their_account_lists() {
 }
 
 #[tokio::test]
-async fn containers_that_are_added_later_do_so_too() {
+async fn ephemeral_containers_may_use_only_secrets_that_the_account_lists() {
     let cluster = cluster();
     let old = pod(
         json!({"serviceAccountName": "limited", "volumes": [{"name": "v", "secret": {"secretName": "old"}}]}),

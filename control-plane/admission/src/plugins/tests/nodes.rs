@@ -1,4 +1,4 @@
-//! What NodeRestriction leaves to a node.
+//! Tests which writes NodeRestriction allows a node.
 
 use super::*;
 
@@ -69,7 +69,7 @@ async fn a_node_changes_only_itself() {
 }
 
 #[tokio::test]
-async fn a_node_makes_no_pod_that_opens_other_objects() {
+async fn mirror_pod_must_not_reference_api_objects() {
     let mut cluster = Cluster::new();
     cluster.user = UserInfo {
         name: "system:node:n".into(),
@@ -126,7 +126,7 @@ async fn a_node_makes_no_pod_that_opens_other_objects() {
 }
 
 #[tokio::test]
-async fn a_node_names_its_machine_once() {
+async fn node_can_set_its_node_key_annotation_but_not_change_it() {
     let mut cluster = Cluster::new();
     cluster.user = UserInfo {
         name: "system:node:n".into(),

@@ -24,7 +24,7 @@ fn only(plugin: &str, configuration: Option<Value>) -> Cluster {
 }
 
 impl Cluster {
-    /// The spec that is stored, or the rejection, contains `expect`.
+    /// Asserts that the stored spec or the rejection message of a write contains `expect`.
     async fn gives(&self, resource: &str, new: Value, old: Option<Value>, expect: &str) {
         let outcome = self.write(resource, new, old).await;
         let found = outcome.map_or_else(
@@ -44,7 +44,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_flags_know_every_plugin_of_kubernetes() {
+fn plugin_flags_cover_every_plugin_except_the_always_on_stages() {
     let context = admission_context(&Arc::default());
     let mut names = PLUGINS.map(|row| row(&context).name()).to_vec();
     let own = [
@@ -60,7 +60,7 @@ fn the_flags_know_every_plugin_of_kubernetes() {
 }
 
 #[tokio::test]
-async fn plugins_without_a_configuration() {
+async fn optional_plugins_without_configuration_mutate_and_reject_as_expected() {
     let image = |image: &str| {
         pod(json!({"initContainers": [{"image": image, "imagePullPolicy": "Never"}]}))
     };

@@ -78,7 +78,7 @@ async fn permission_to_escalate_one_role_does_not_allow_creating_it() {
 }
 
 #[tokio::test]
-async fn bundles_are_attested_except_for_the_garbage_collector() {
+async fn trust_bundle_update_needs_attest_permission_unless_only_finalizers_change() {
     let cluster = Cluster::new();
     let resource = "certificates.k8s.io:clustertrustbundles";
     let bundle = |finalizers: Value, text: &str| {

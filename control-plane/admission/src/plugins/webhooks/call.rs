@@ -14,14 +14,14 @@ use crate::plugins::forbid;
 use crate::plugins::versioned_attributes::VersionedAttributes;
 use crate::recorder::AuditLevel;
 
-/// Why a call did not end in a yes.
+/// The reason why a webhook call did not allow the write.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The webhook did not do its part: its `failurePolicy` decides.
+    /// The call failed. The webhook's `failurePolicy` decides whether the write continues.
     Webhook { code: u16, reason: String },
-    /// It refused the write.
+    /// The webhook denied the write.
     Denied(Status),
-    /// It was not asked, or its response cannot be applied.
+    /// The webhook could not be asked, or its response cannot be applied.
     Impossible(Status),
 }
 
@@ -36,7 +36,7 @@ impl Failure {
 
 /// Makes the calls of one plugin.
 pub(super) struct Dispatcher {
-    /// `admit` or `validating`, as metrics name it.
+    /// The metric label for the admission phase: `admit` or `validating`.
     step: &'static str,
 }
 
@@ -45,11 +45,12 @@ impl Dispatcher {
         Self { step }
     }
 
-    /// Runs a call, counts it, and applies the webhook's `failurePolicy`. None where the write goes on without a response;
-    /// `failed_open` is the audit annotation that is then added.
+    /// Runs a call, records its metrics, and applies the webhook's `failurePolicy`. Returns `None` if the write continues without a
+    /// response, in which case the audit annotation `failed_open` is added.
     ///
     /// # Errors
-    /// The client's error if the write is rejected.
+    ///
+    /// Returns the client's error if the write is rejected.
     pub async fn run<T>(
         &self,
         webhook: &Webhook,
@@ -116,10 +117,11 @@ impl Dispatcher {
 }
 
 impl Webhook {
-    /// Whether its `matchConditions` hold for a write that its rules and selectors mean.
+    /// Returns whether the webhook's `matchConditions` hold for a write that its rules and selectors match.
     ///
     /// # Errors
-    /// 403 where that cannot be said and the `failurePolicy` does not let it pass.
+    ///
+    /// Returns 403 if they cannot be evaluated and the `failurePolicy` does not ignore that.
     pub fn matches_conditions(
         &self,
         authorization: &Authorization,
@@ -189,7 +191,7 @@ impl Webhook {
         Failure::Impossible(Status::bad_request(why))
     }
 
-    /// How long the webhook may take: no longer than the request itself.
+    /// Returns the timeout for calling the webhook, limited to the time that the request has left.
     fn call_timeout(&self, write: &Attributes) -> Result<Duration, Failure> {
         let left = match write.deadline {
             Some(deadline) => deadline.saturating_duration_since(Instant::now()),

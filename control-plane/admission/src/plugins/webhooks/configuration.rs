@@ -23,20 +23,20 @@ const DEFAULT_TIMEOUT_SECONDS: i64 = 10;
 /// One webhook of a configuration.
 pub(super) struct Webhook {
     pub name: String,
-    /// The name of its configuration.
+    /// The name of the configuration that contains this webhook.
     pub configuration: String,
-    /// Unique, even where two have one name.
+    /// An id that is unique even if two webhooks have the same name.
     pub id: String,
     pub criteria: MatchResources,
     pub conditions: Conditions,
-    /// `failurePolicy: Ignore`.
+    /// Whether the webhook has `failurePolicy: Ignore`.
     pub ignores_failures: bool,
     pub timeout: Duration,
-    /// `reinvocationPolicy: IfNeeded`.
+    /// Whether the webhook has `reinvocationPolicy: IfNeeded`.
     pub reinvoke_if_needed: bool,
     /// Whether `sideEffects` allows a dry run; none if the field is not set.
     pub has_no_side_effects: Option<bool>,
-    /// The first version that both sides know.
+    /// The first of the webhook's AdmissionReview versions that this server supports.
     pub review: Option<ReviewVersion>,
     pub server: Arc<WebhookServer>,
 }

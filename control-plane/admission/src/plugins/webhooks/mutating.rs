@@ -1,4 +1,4 @@
-//! Mutating webhooks are asked one after the other: each sees what those before it made of the object.
+//! Calls mutating webhooks in sequence, so that each one sees the changes of those before it.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/mutating`.
 
@@ -16,13 +16,14 @@ use crate::recorder::AuditLevel;
 
 const PLUGIN: &str = MutatingWebhooks::NAME;
 const DOMAIN: &str = "mutation.webhook.admission.k8s.io";
-/// Bytes of a patch from which on to apply it takes milliseconds.
+/// The size from which a patch takes milliseconds to apply.
 const LARGE_PATCH_BYTES: usize = 64 << 10;
 
-/// Asks all webhooks that the write concerns, and changes the object as they say.
+/// Calls all mutating webhooks that match the write, and applies their patches to the object.
 ///
 /// # Errors
-/// What the first webhook that refuses it says, or that one failed that must not.
+///
+/// Returns the first denial, or the error of a webhook whose failure is not ignored.
 pub(super) async fn run(
     shared: &Shared,
     webhooks: &[Webhook],
@@ -57,14 +58,14 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// A webhook and its index among all.
+/// A mutating webhook and its index in the list of all webhooks.
 struct Invocation<'a> {
     webhook: &'a Webhook,
     index: usize,
 }
 
 impl Invocation<'_> {
-    /// The object as the webhook wants it; none if it leaves it as it is.
+    /// Calls the webhook and returns the mutated object, or `None` if the webhook does not change it.
     async fn changed(
         &self,
         shared: &Shared,
@@ -158,7 +159,7 @@ async fn patched(
     converted.map(Some).map_err(Failure::Impossible)
 }
 
-/// The patched object as a client's object is after decoding.
+/// Applies the patch, and normalizes the result as a client's object is normalized after decoding.
 fn applied(
     interfaces: &dyn ObjectInterfaces,
     mapping: &ResourceMapping,

@@ -159,11 +159,11 @@ pub(super) fn review_request(
     serde_json::to_vec(&review_request).expect("a review has string keys only")
 }
 
-/// What a webhook says.
+/// A webhook's response to an AdmissionReview.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Verdict {
     pub allowed: bool,
-    /// Why not.
+    /// The status that explains a denial.
     pub result: Option<Denial>,
     /// A JSON patch; empty for none.
     pub patch: Vec<u8>,
@@ -191,7 +191,7 @@ struct Response {
     warnings: Option<Vec<String>>,
 }
 
-/// Bytes as Go reads them: base64, or the numbers themselves, which operators in Rust write.
+/// A response's patch in either form that Go accepts for bytes: base64, or an array of numbers, which operators written in Rust send.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Patch {
@@ -217,10 +217,11 @@ pub(super) struct Denial {
     details: Option<Box<StatusDetails>>,
 }
 
-/// Reads the response to the request `uid`.
+/// Parses a webhook's response to the request `uid`.
 ///
 /// # Errors
-/// Upstream's message about what is wrong with it.
+///
+/// Returns upstream's message if the response is invalid.
 pub(super) fn verdict(
     version: ReviewVersion,
     uid: &str,

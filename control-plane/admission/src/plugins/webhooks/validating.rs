@@ -1,4 +1,4 @@
-//! Validating webhooks are asked side by side; all must agree.
+//! Calls validating webhooks in parallel. All of them must allow the write.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/webhook/validating`.
 
@@ -11,10 +11,11 @@ use crate::interfaces::Attributes;
 use crate::plugins::matching::Lookups;
 use crate::plugins::versioned_attributes::VersionedAttributesCache;
 
-/// Asks all webhooks that the write concerns.
+/// Calls all validating webhooks that match the write.
 ///
 /// # Errors
-/// What the first webhook that refuses it says, or that one failed that must not.
+///
+/// Returns the first denial, or the error of a webhook whose failure is not ignored.
 pub(super) async fn run(
     shared: &Shared,
     webhooks: &[Webhook],

@@ -1,7 +1,7 @@
-//! Removes the objects of a CRD that is being deleted, then lets it go.
+//! Removes the objects of a CRD that is being deleted, and then the CRD's finalizer.
 //!
-//! Since the CRD is marked, no server creates further ones. All servers see the mark; the one whose record of having
-//! begun is written does the work, and others help only when nothing happens any more.
+//! Once the CRD is marked for deletion, no server creates further objects. All servers see the mark. The server that succeeds in recording
+//! the start does the work, and the others help only if progress stalls.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/finalizer`.
 
@@ -30,23 +30,23 @@ use crate::registry::crd::CrdInfo;
 use crate::storage::cache::CachedObject;
 use crate::storage::scope::Scope;
 
-/// Objects that are deleted at the same time.
+/// The number of objects that are deleted concurrently.
 const CONCURRENT: usize = 32;
-/// How long another server may take without any object going before this one helps.
+/// How long another server may go without deleting an object before this server helps.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before a failed step is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The same after another server's write, which is nothing unusual.
+/// The delay before retrying after a conflict with another server's write, which is common.
 const CONFLICT_RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Conflicts in a row that other servers may cause: after more of them something refuses for good.
+/// The number of consecutive conflicts that other servers can plausibly cause. Beyond it, the rejection is taken to be permanent.
 const CONFLICTS_LIMIT: usize = 10;
 
-/// Whether a CRD waits for its objects to go.
+/// Returns whether a CRD is waiting for its objects to be removed.
 pub(super) fn is_needed(spec: &Value) -> bool {
     spec.is_being_deleted() && spec.finalizers().any(|f| f == CLEANUP_FINALIZER)
 }
 
-/// Runs until the CRD is gone.
+/// Finalizes a terminating CRD, and returns once the CRD is gone.
 pub(super) async fn run(core: Arc<Core>, backend: Arc<dyn Backend>, name: Arc<str>) {
     let mut conflicts = 0;
     while !core.stopping() {
@@ -68,7 +68,7 @@ pub(super) async fn run(core: Arc<Core>, backend: Arc<dyn Backend>, name: Arc<st
     }
 }
 
-/// One step; whether nothing is left to be done.
+/// Performs one step of finalizing the CRD, and returns whether the work is complete.
 async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, Status> {
     let Some(crd) = newest(core, name).await? else {
         return Ok(true);
@@ -181,14 +181,14 @@ async fn finish(
     Ok(true)
 }
 
-/// Whether another server removes objects: it is given some time to show it.
+/// Waits a while, and returns whether another server has removed objects of the CRD meanwhile.
 async fn somebody_works(crd: &CrdInfo) -> bool {
     let before = crd.cache.len();
     wait_until_empty(crd).await;
     crd.cache.len() < before
 }
 
-/// Waits until no object is left, but not for ever.
+/// Waits until the CRD has no objects left, or until a timeout.
 async fn wait_until_empty(crd: &CrdInfo) {
     let everything = Arc::new(Scope::everything());
     let mut watch = crd.cache.watch_from_now(everything, false);
@@ -204,8 +204,8 @@ fn unchecked(_: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// A server that stalls here must not delete objects that were restored or created after another one had finished. So it deletes
-/// only the versions that it listed before it last saw the CRD terminating.
+/// Deletes the objects of a terminating CRD. It deletes only the versions that it listed before it last saw the CRD terminating, so that a
+/// stalled server cannot delete objects that were restored or created after another server had finished.
 async fn remove_all(core: &Core, resource: &Resource, crd_name: &str) -> Result<(), Status> {
     let mut conflicts = 0;
     loop {
@@ -246,7 +246,7 @@ async fn remove(
     outcomes.into_iter().collect()
 }
 
-/// The server's own request for the removal of an object: not one that admission could refuse.
+/// Builds the server's own request context for deleting an object. Admission cannot reject that request.
 fn context(resource: &Resource, object: &CachedObject) -> Context {
     let user = User::api_server();
     let info = RequestInfo {

@@ -1,4 +1,4 @@
-//! Writes what was decided about a CRD: its conditions and the names that it got.
+//! Writes a CRD's status: its conditions and its accepted names.
 //!
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/controller/status`.
 
@@ -21,12 +21,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct StatusUpdate {
     pub name: Arc<str>,
-    /// What the CRD was at when this was decided.
+    /// The revision of the CRD from which this status was computed.
     pub revision: Revision,
     pub status: Value,
 }
 
-/// Writes a decision, if the CRD is still as it was: else the next change decides again, here or on another server.
+/// Writes the status if the CRD is unchanged. Otherwise the CRD's change causes a new status to be computed, on this server or another.
 pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: StatusUpdate) {
     let set = json!({"op": "add", "path": "/status", "value": decision.status});
     while !core.stopping() {
@@ -51,10 +51,11 @@ pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: 
     }
 }
 
-/// Changes a CRD's metadata and status, if it is still at a revision. Returns the revision that it is at then.
+/// Patches a CRD's metadata and status if it is still at `revision`, and returns the patched CRD, which has its new revision.
 ///
 /// # Errors
-/// 422 where it is at another one, and as for any write.
+///
+/// Returns 422 if the CRD is at another revision, and the errors of any write.
 pub(super) async fn change(
     backend: &dyn Backend,
     name: &str,

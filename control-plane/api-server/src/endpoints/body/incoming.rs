@@ -1,4 +1,4 @@
-//! A body that is still arriving, of which nobody must read the rest.
+//! A request body that is still arriving, and that its reader need not read to the end.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,17 +10,17 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::runtime::Handle;
 
-/// Bytes of an unwanted rest that are taken in,
+/// The maximum number of bytes that are drained from the unread rest of a request body.
 const REST_BYTES_LIMIT: usize = 64 << 20;
-/// and for how long.
+/// The maximum time for which the unread rest of a request body is drained.
 const REST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A request's body. What its reader leaves over is taken in and thrown away for a while: a connection that is closed while
-/// its client still sends may lose the response, and the client would never learn why it was refused.
+/// A request body whose unread rest is drained for a while. If the connection were closed while the client still sends, the client could
+/// lose the response and never learn why its request was rejected.
 pub(crate) struct IncomingBody {
-    /// None once it has ended.
+    /// The underlying body, or `None` once it has ended.
     body: Option<Incoming>,
-    /// The client sends nothing before it is asked to (`Expect: 100-continue`).
+    /// Whether the client waits for permission before it sends the body (`Expect: 100-continue`).
     is_held_back: bool,
 }
 

@@ -1,4 +1,4 @@
-//! How objects of the cache stand in a list: as JSON with commas between them, or as protobuf, each behind its length.
+//! Encodes cached objects as list items: as JSON separated by commas, or as length-prefixed protobuf.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use crate::storage::cache::CachedObject;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Items {
     Json,
-    /// Without `kind` and `apiVersion`, as lists of built-in kinds have them.
+    /// JSON without `kind` and `apiVersion`, as in the lists of built-in kinds.
     UntypedJson,
     Protobuf,
     /// Nothing but the metadata, as protobuf.
     ProtobufMetadata,
 }
 
-/// One item.
+/// One encoded item of a list.
 pub(super) enum Item<'o> {
-    /// A part of bytes that the object keeps.
+    /// A slice of the bytes that the cached object holds, and the buffer that it belongs to.
     Kept(&'o [u8], &'o Bytes),
-    /// Encoded for this list.
+    /// Bytes that were encoded for this list only.
     New(Bytes),
 }
 
@@ -49,7 +49,7 @@ impl<'o> Item<'o> {
         }
     }
 
-    /// The same without a copy.
+    /// Converts the item to `Bytes` without copying.
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Kept(part, whole) => whole.slice_ref(part),
@@ -59,7 +59,7 @@ impl<'o> Item<'o> {
 }
 
 impl Items {
-    /// An object as an item. Empty for one that cannot be shown in this form: it is left out.
+    /// Encodes an object as a list item. The item is empty, and is left out, if the object cannot be shown in this form.
     pub(super) fn of(self, object: &CachedObject) -> Item<'_> {
         match self {
             Self::Json => Item::json(object, 0),
@@ -78,7 +78,7 @@ impl Items {
         }
     }
 
-    /// Writes what stands before an item of `length` bytes.
+    /// Writes the separator or length prefix that precedes an item of `length` bytes.
     pub(super) fn put_head(self, length: usize, is_first: bool, out: &mut BytesMut) {
         match self {
             Self::Json if is_first => {}
@@ -90,7 +90,7 @@ impl Items {
         }
     }
 
-    /// Bytes of all items of a list and what stands before them.
+    /// Returns the total size of a list's items, including their separators or length prefixes.
     pub(crate) fn length(self, objects: &[Arc<CachedObject>]) -> usize {
         let lengths = objects.iter().map(|object| self.length_of(object));
         match self {

@@ -1,4 +1,4 @@
-//! A list as it is sent: a head, shared objects with what separates them, a tail; put together piece by piece.
+//! The body of a list response: a head, shared objects with their separators, and a tail, assembled chunk by chunk.
 
 use std::sync::{Arc, Weak};
 
@@ -8,41 +8,41 @@ use parking_lot::Mutex;
 use super::{Items, UNREAD_TIMEOUT, unread};
 use crate::storage::cache::CachedObject;
 
-/// Bytes that one piece of a list has at least, unless it is the last.
+/// The minimum size of each chunk of a list but the last.
 const CHUNK_BYTES: usize = 56 << 10;
-/// With its last object a piece mostly stays within what TLS sends in one write.
+/// The capacity of a chunk's buffer. With its last object, a chunk usually still fits into one TLS write.
 const CHUNK_CAPACITY: usize = 64 << 10;
-/// A piece begins so far into its memory. TLS copies it to just behind the start of a page, and AMD's processors copy twenty times
-/// slower to an address that is a few bytes further into its page than the source.
+/// The offset at which a chunk starts in its buffer. TLS copies the chunk to just after the start of a page, and AMD's processors copy
+/// twenty times slower to an address that is a few bytes further into its page than the source.
 const SKEW: usize = 256;
-/// A list of more bytes is given up when nobody reads it: it holds objects that may have been replaced since.
+/// The size above which a list is abandoned if its client stops reading, because it retains objects that may have been replaced since.
 const HOLDS_MUCH_BYTES: u64 = 1 << 20;
 
 /// Objects that are still to be sent.
 struct Remaining {
     objects: std::vec::IntoIter<Arc<CachedObject>>,
-    /// Pieces that were taken before.
+    /// The number of chunks that the client has read so far.
     pieces: u64,
 }
 
-/// None once it was given up.
+/// The unsent rest of a list, or `None` once the list was abandoned.
 type Shared = Mutex<Option<Remaining>>;
 
-/// A list in the storage version, not encoded again: its objects' bytes are copied as they are sent, those of large ones
-/// not even that.
+/// A list response in the storage version, which is not encoded again. The bytes of small objects are copied as they are sent, and those of
+/// large objects are not copied at all.
 pub(crate) struct ListBody {
     head: Bytes,
     items: Items,
     left: Arc<Shared>,
     first: bool,
-    /// What is still to be sent of a large object.
+    /// The unsent rest of a large object.
     large: Bytes,
     tail: Bytes,
     remaining: u64,
 }
 
 impl ListBody {
-    /// `head` is what stands before the first item, `tail` what stands behind the last one.
+    /// Creates a list body. `head` precedes the first item, and `tail` follows the last.
     pub fn new(
         head: Bytes,
         objects: Vec<Arc<CachedObject>>,
@@ -70,14 +70,14 @@ impl ListBody {
         self.remaining
     }
 
-    /// Sees that what the list holds is freed when its client stops to read.
+    /// Arranges for the list's objects to be freed if its client stops reading.
     pub fn end_when_unread(&self) {
         if self.remaining > HOLDS_MUCH_BYTES {
             tokio::spawn(give_up_unread(Arc::downgrade(&self.left)));
         }
     }
 
-    /// The next piece; an error where the list was given up.
+    /// Returns the next chunk, or an error if the list was abandoned.
     pub fn next_chunk(&mut self) -> Option<std::io::Result<Bytes>> {
         if self.remaining == 0 {
             return None;
@@ -107,7 +107,7 @@ impl ListBody {
         Some(chunk.freeze())
     }
 
-    /// Stops behind `enough` bytes, and before an object that has as many.
+    /// Appends objects to the chunk. It stops once the chunk has `enough` bytes, or before an object that alone is that large.
     fn fill(
         &mut self,
         objects: &mut std::vec::IntoIter<Arc<CachedObject>>,
@@ -136,7 +136,7 @@ impl ListBody {
         objects.take(taken).for_each(drop);
     }
 
-    /// All of it at once.
+    /// Returns the whole list as one buffer.
     pub fn into_bytes(mut self) -> Bytes {
         let mut all = BytesMut::with_capacity(usize::try_from(self.remaining).unwrap_or(0));
         if let Some(mut left) = self.left.clone().lock().take() {
@@ -157,7 +157,7 @@ async fn give_up_unread(left: Weak<Shared>) {
     }
 }
 
-/// Whether pieces were taken since `before` was noted; gives up what is left if not.
+/// Returns whether the client has read chunks since the count in `before`. If not, it drops the rest of the list.
 fn is_read(left: &Shared, before: &mut u64) -> bool {
     let mut left = left.lock();
     let pieces = left.as_ref().map_or(0, |left| left.pieces);
@@ -174,7 +174,7 @@ mod tests {
     use crate::storage::store::Entry;
 
     #[test]
-    fn a_list_that_nobody_reads_lets_its_objects_go() {
+    fn list_that_is_not_read_releases_its_objects() {
         let entry = Entry {
             key: "/a".into(),
             value: format!(

@@ -12,14 +12,14 @@ use http_body_util::BodyExt;
 
 use super::incoming::IncomingBody;
 
-/// Bytes of a body at most, as in Kubernetes.
+/// The maximum size of a request body, as in Kubernetes.
 pub(crate) const BODY_BYTES_LIMIT: usize = crate::storage::store::REQUEST_BYTES_LIMIT;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// A body of fewer bytes is small; most are. One that is waited for counts as this large.
+/// The size below which a request body is small, as most are. A body that is still awaited counts as having this size.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// Bytes of all bodies that are arriving, and of large ones until their requests end. One user gets half.
+/// The memory budget for all request bodies that are arriving, and for large ones until their requests end. One user may take half of it.
 static BODIES: LazyLock<Budget> = LazyLock::new(|| Budget::new(256 << 20));
 
 /// A body that is there already, or one that is still arriving.
@@ -29,19 +29,21 @@ pub(crate) enum RequestBody {
 }
 
 impl RequestBody {
-    /// The whole body.
+    /// Reads the whole body.
     ///
     /// # Errors
-    /// 413 over the limit, 408 where it does not arrive in time, 400 where it breaks off, 429 where too many large ones
+    ///
+    /// Returns 413 if the body exceeds the limit, 408 if it does not arrive in time, 400 if it is cut off, and 429 if too many large bodies
     /// arrive at once.
     pub async fn read(self) -> Result<Bytes, Status> {
         self.read_for("").await
     }
 
-    /// The same, charged to a user's share of the memory for bodies.
+    /// Reads the whole body, and charges it to the user's share of the memory budget for bodies.
     ///
     /// # Errors
-    /// As [`RequestBody::read`].
+    ///
+    /// Fails in the same cases as [`RequestBody::read`].
     pub async fn read_for(self, user: &str) -> Result<Bytes, Status> {
         let body = match self {
             Self::Ready(bytes) => {

@@ -12,14 +12,14 @@ use zlib_rs::{Deflate, DeflateFlush};
 
 use crate::endpoints::body::Pieces;
 
-/// Deflate, without name or time, from an unknown system.
+/// The gzip header: the deflate method, no file name or time, and an unknown operating system.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// The fastest, as upstream.
+/// The compression level. It is the fastest one, as upstream.
 const LEVEL: i32 = 1;
 const WINDOW_BITS: u8 = 15;
-/// Small, so that a failed attempt costs little.
+/// The size of an input block. It is small, so that a failed attempt to compress costs little.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Compression is tried again after at most this many stored blocks.
+/// The maximum number of blocks that are stored uncompressed before compression is tried again.
 const MOST_STORED_BLOCKS: usize = 256;
 /// The output is sent in pieces of at least this size.
 const PIECE_BYTES: usize = 48 << 10;
@@ -29,10 +29,10 @@ pub struct Gzip {
     /// The rest of the source's current piece.
     unread: Bytes,
     block: Vec<u8>,
-    /// `None` after the last piece.
+    /// The output buffer, or `None` after the last chunk was returned.
     output: Option<Vec<u8>>,
     checksum: Crc,
-    /// Reset before a stored block, across which its back references would be wrong.
+    /// The deflate encoder. It is reset before a stored block, across which its back references would be wrong.
     encoder: Deflate,
     blocks_to_store: usize,
     backoff: usize,
@@ -72,7 +72,7 @@ impl Gzip {
         Ok(output.into())
     }
 
-    /// Only the last block is short.
+    /// Reads the next block from the source. Every block but the last has the full size.
     fn read_block(&mut self) -> io::Result<()> {
         self.block.clear();
         while self.block.len() < BLOCK_BYTES {
@@ -173,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn dense_data_is_stored_and_compression_resumes_after_it() {
+    fn incompressible_data_is_stored_and_compression_resumes_after_it() {
         let dense = noise(40 * BLOCK_BYTES, 6);
         assert!(gzip(vec![dense.clone()]).len() > 38 * BLOCK_BYTES);
         assert!(gzip(vec![dense, noise(200 * BLOCK_BYTES, 0)]).len() < 100 * BLOCK_BYTES);
     }
 
     #[test]
-    fn a_failed_source_gets_no_trailer() {
+    fn gzip_stream_ends_without_a_trailer_when_its_source_fails() {
         let source = [Ok("text".into()), Err(io::Error::other("failed"))];
         let mut gzip = Gzip::new(Box::new(source.into_iter()));
         assert!(gzip.next().unwrap().is_err());

@@ -1,7 +1,8 @@
-//! Finds the heavy work that no estimate shows, such as a small object under a costly CEL rule.
+//! Detects heavy work that no estimate predicts, such as a small object under a costly CEL rule.
 //!
-//! Seats do not limit it: a request that holds a thread keeps the next one from even asking for a seat. So processor time is
-//! measured, and after a costly request those of its sort are heavy work, until one cheap request for each millisecond has passed.
+//! Seats do not limit such work, because a request that occupies a thread keeps the next one from even asking for a seat. So processor time
+//! is measured. After a costly request, requests of the same class count as heavy work until one cheap request has passed for each
+//! millisecond of that cost.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -13,9 +14,9 @@ use nix::time::ClockId;
 
 /// Processor time without a pause that makes a request costly.
 const COSTLY: Duration = Duration::from_millis(4);
-/// How often a thread reads its processor time at most: that is a system call.
+/// The minimum interval at which a thread reads its processor time, which takes a system call.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
-/// Sorts that are remembered.
+/// The number of request classes whose cost is remembered.
 const SLOTS: u64 = 1 << 10;
 
 thread_local! {
@@ -23,7 +24,8 @@ thread_local! {
     static READING: Cell<(Instant, Duration)> = Cell::new((Instant::now(), processor_time()));
 }
 
-/// The low bits of a sort's hash choose a slot. That holds the high bits, and in place of the low ones the cheap requests still due.
+/// A table of the request classes that were costly. The low bits of a class's hash select a slot, which stores the hash's high bits and, in
+/// its low bits, the number of cheap requests that must still pass.
 pub(crate) struct Costs(Box<[AtomicU64]>);
 
 impl Default for Costs {
@@ -68,7 +70,8 @@ impl Costs {
     }
 }
 
-/// The processor time of a step, or zero for a short one. The wall clock alone would also count a busy machine.
+/// Runs `step`, and returns its result and its processor time, which is zero for a short step. Wall-clock time alone would overstate the
+/// cost on a busy machine.
 fn cost_of<T>(step: impl FnOnce() -> T) -> (T, Duration) {
     let (began, (read_at, mut before)) = (Instant::now(), READING.get());
     if began - read_at > READING_INTERVAL {
@@ -96,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_sort_is_costly_until_cheap_requests_have_passed() {
+    async fn request_class_stays_costly_until_enough_cheap_requests_have_passed() {
         let costs = Costs::default();
         let work = lazy(|_| {
             let end = processor_time() + COSTLY * 5;

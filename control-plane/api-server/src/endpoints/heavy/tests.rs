@@ -1,4 +1,4 @@
-//! Heavy work beside light work, and what becomes of work that nobody waits for.
+//! Tests heavy work beside light work, and the cancellation of work whose caller is gone.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ fn occupy(time: Duration) {
 }
 
 #[tokio::test]
-async fn threads_that_serve_everybody_are_not_held_up() {
+async fn heavy_work_does_not_block_the_main_runtime() {
     let heavy = heavy();
     let works: Vec<_> = (0..available_parallelism().map_or(1, usize::from) * 2)
         .map(|_| {
@@ -44,7 +44,7 @@ async fn threads_that_serve_everybody_are_not_held_up() {
 }
 
 #[tokio::test]
-async fn work_ends_with_whoever_waits_for_it() {
+async fn heavy_work_is_cancelled_when_its_caller_is_dropped() {
     let heavy = heavy();
     let (begun, begins) = oneshot::channel();
     let (held, dropped) = oneshot::channel::<()>();
@@ -60,7 +60,7 @@ async fn work_ends_with_whoever_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_panic_is_the_callers() {
+async fn panic_in_heavy_work_propagates_to_the_caller() {
     let heavy = heavy();
     let work = heavy.run(async { panic!("as planned") as Result<(), Status> });
     let outcome = std::panic::AssertUnwindSafe(work).catch_unwind().await;
@@ -69,7 +69,7 @@ async fn a_panic_is_the_callers() {
 }
 
 #[tokio::test]
-async fn heavy_work_may_ask_for_heavy_work() {
+async fn nested_heavy_work_does_not_deadlock() {
     let heavy = heavy();
     let mut all = Vec::new();
     for _ in 0..available_parallelism().map_or(1, usize::from) * RUNNING_PER_PROCESSOR {
@@ -87,7 +87,7 @@ async fn heavy_work_may_ask_for_heavy_work() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_off_does_not_look_complete() {
+async fn aborted_stream_does_not_look_complete() {
     let heavy = heavy();
     let pieces = |ends: bool| {
         futures::stream::iter(0..5).map(move |n| {
@@ -102,7 +102,7 @@ async fn a_stream_that_breaks_off_does_not_look_complete() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_reader() {
+async fn stream_stops_when_its_reader_is_dropped() {
     let heavy = heavy();
     let (held, dropped) = oneshot::channel::<()>();
     let endless = futures::stream::pending().inspect(move |_: &std::io::Result<Bytes>| {

@@ -1,5 +1,4 @@
-//! Lists in forms that are made on demand (YAML, Tables, metadata alone, other versions): piece by piece, as the client
-//! reads.
+//! Renders lists in forms that are not cached (YAML, Tables, only metadata, other versions), chunk by chunk as the client reads.
 
 use std::sync::Arc;
 
@@ -17,12 +16,13 @@ use crate::registry::conversion::Conversion;
 use crate::storage::cache::CachedObject;
 use crate::storage::codec;
 
-/// Bytes that one piece has at least, unless it is the last,
+/// The minimum size of each chunk of a rendered list but the last.
 const PIECE_BYTES: usize = 64 << 10;
-/// or that the objects have of which it is made: a Table's rows are much smaller.
+/// The amount of source objects, in bytes, after which a chunk ends even if it is still small. A Table's rows are much smaller than their
+/// objects.
 const READ_BYTES: usize = 128 << 10;
 
-/// What becomes of each object.
+/// The settings with which each object of a list is converted and rendered.
 struct Form {
     shape: Shape,
     is_custom: bool,
@@ -65,7 +65,7 @@ impl Form {
     }
 }
 
-/// The pieces of a list.
+/// An iterator that renders a list chunk by chunk.
 pub(super) struct ListPieces {
     serializer: Serializer,
     form: Form,
@@ -77,8 +77,11 @@ pub(super) struct ListPieces {
 }
 
 impl ListPieces {
+    /// Prepares the chunked rendering of a list.
+    ///
     /// # Errors
-    /// 400 for an unknown `includeObject`.
+    ///
+    /// Returns 400 for an unknown `includeObject`.
     pub fn new(
         cx: &Context,
         serializer: Serializer,

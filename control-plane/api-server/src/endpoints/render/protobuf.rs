@@ -1,7 +1,7 @@
-//! Responses in protobuf form.
+//! Renders responses as protobuf.
 //!
-//! The length of a list stands before its items, so that all of them are encoded before the first byte is sent. Small
-//! objects of the cache keep their form; all others are only measured, and encoded again as the client reads.
+//! A list's length precedes its items, so all of them are encoded before the first byte is sent. Small cached objects keep their encoding.
+//! All other objects are only measured, and are encoded again as the client reads.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::registry::Resource;
 use crate::registry::conversion::Conversion;
 use crate::storage::cache::CachedObject;
 
-/// Bytes of JSON whose encoding takes some milliseconds: more is heavy work.
+/// The amount of JSON whose encoding takes some milliseconds. Anything larger counts as heavy work.
 const HEAVY_BYTES: usize = 256 << 10;
 /// Objects that are encoded before the task yields.
 const OBJECTS_PER_YIELD: usize = 64;
-/// Bytes that a piece has at least, unless it is the last.
+/// The minimum size of each chunk of a protobuf list but the last.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// An encoded object as a response.
@@ -44,7 +44,7 @@ pub(super) fn object(
     Ok(Response::new(status, PROTOBUF, ResponseBody::Bytes(body)))
 }
 
-/// Any value that names its type as a response.
+/// Renders any value that has an `apiVersion` and a `kind` as a protobuf response.
 pub(super) fn value(status: StatusCode, value: &Value) -> Result<Response, Status> {
     object(status, Shape::Object, &encode(value)?)
 }
@@ -100,7 +100,7 @@ pub(super) async fn list(
     Ok(Response::new(StatusCode::OK, PROTOBUF, body))
 }
 
-/// The same objects, of each of which it is known how long its protobuf form is.
+/// Computes the objects' protobuf lengths on the heavy work pool, if that is much work, and returns the same objects.
 async fn measured(
     heavy: &HeavyWork,
     objects: Vec<Arc<CachedObject>>,
@@ -122,7 +122,7 @@ async fn measured(
     heavy.run(work).await
 }
 
-/// Objects of another version than the stored one.
+/// Encodes list items whose served version differs from the stored one.
 #[derive(Clone)]
 struct Converted {
     conversion: Conversion,
@@ -130,7 +130,7 @@ struct Converted {
 }
 
 impl Converted {
-    /// An object as an item, with what stands before it.
+    /// Writes an object as a list item, with its prefix.
     fn put(&self, stored: &CachedObject, out: &mut BytesMut) -> Result<(), Status> {
         let mut served = stored.parse();
         self.conversion.to_served(&mut served);
@@ -145,7 +145,7 @@ impl Converted {
         Ok(())
     }
 
-    /// How many bytes the items have.
+    /// Returns the total size of the encoded items, together with the objects.
     async fn measured(
         self,
         heavy: &HeavyWork,

@@ -1,4 +1,4 @@
-//! How documents are written, whole or item by item, with the same bytes either way.
+//! Serializes documents, either whole or item by item, with the same bytes either way.
 
 use api_machinery::Status;
 use http::header::HeaderValue;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::endpoints::negotiation::Format;
 use crate::endpoints::{JSON, YAML};
 
-/// How a document is written.
+/// A text serialization of a response document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Serializer {
     Compact,
@@ -15,20 +15,20 @@ pub(super) enum Serializer {
     Yaml,
 }
 
-/// What stands around the items of a list that is the last field of its document.
+/// The text around and between the items of a list that is the last field of its document.
 struct Frame {
     /// The end of a document whose list is empty.
     empty: &'static str,
-    /// What opens the list in its place,
+    /// The text that opens a non-empty list, in place of `empty`.
     open: &'static str,
-    /// stands between two items,
+    /// The text between two items.
     between: &'static str,
-    /// and ends list and document.
+    /// The text that closes the list and the document.
     close: &'static str,
 }
 
 impl Serializer {
-    /// None for protobuf, which is no text.
+    /// Returns the serializer for a format, or `None` for protobuf, which is not text.
     pub fn of(format: Format, is_pretty: bool) -> Option<Self> {
         match format {
             Format::Json if is_pretty => Some(Self::Pretty),
@@ -45,7 +45,7 @@ impl Serializer {
         }
     }
 
-    /// A whole document.
+    /// Serializes a whole document.
     pub fn document(self, value: &Value) -> Result<Vec<u8>, Status> {
         match self {
             // Upstream ends this form with a newline, and not the indented one.
@@ -75,7 +75,7 @@ impl Serializer {
         }
     }
 
-    /// A document up to its first item. Its last field is an empty list.
+    /// Serializes a document up to its first item. The last field of `document` must be an empty list.
     pub fn head(self, document: &Value) -> Result<Vec<u8>, Status> {
         let frame = self.frame();
         let mut text = self.document(document)?;
@@ -90,7 +90,7 @@ impl Serializer {
         Ok(text)
     }
 
-    /// One item as it stands in its list, with what separates it from the one before.
+    /// Serializes one list item, with the separator from the previous item.
     pub fn item(self, item: Value, is_first: bool, out: &mut Vec<u8>) -> Result<(), Status> {
         let frame = self.frame();
         if !is_first {
@@ -107,7 +107,7 @@ impl Serializer {
         Ok(())
     }
 
-    /// What ends a document that has items.
+    /// Returns the text that ends a document with at least one item.
     pub fn tail(self) -> &'static [u8] {
         self.frame().close.as_bytes()
     }
@@ -142,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn items_are_written_one_by_one_as_in_the_whole(
+        fn serializing_item_by_item_gives_the_same_bytes_as_the_whole_list(
             texts in prop::collection::vec("[ -~\\né]{0,100}", 1..4), n in any::<i32>()
         ) {
             check(texts.iter().map(|text| json!({

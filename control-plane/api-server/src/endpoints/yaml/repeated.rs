@@ -1,6 +1,6 @@
-//! The keys that a YAML document says more than once, in the words of upstream's parser.
+//! Finds the duplicate keys of a YAML document, and reports them with the messages of upstream's parser.
 //!
-//! It is asked only about documents that have some, and knows no values.
+//! It runs only on documents that are known to have duplicates, and ignores values.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use api_machinery::go_quote;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{Options, Spanned};
 
-/// One line for each key that was there before, with the line of its value.
+/// Returns one message for each duplicate key, with the line number of its value.
 pub(super) fn repeated(text: &str, options: Options) -> Vec<String> {
     let node = serde_saphyr::with_deserializer_from_str_with_options(text, options, |document| {
         Node::deserialize(document)
@@ -17,7 +17,7 @@ pub(super) fn repeated(text: &str, options: Options) -> Vec<String> {
     node.map(|node| node.0).unwrap_or_default()
 }
 
-/// What is repeated below a node.
+/// The messages about duplicate keys below one YAML node.
 struct Node(Vec<String>);
 
 impl<'de> Deserialize<'de> for Node {
@@ -28,7 +28,7 @@ impl<'de> Deserialize<'de> for Node {
 
 struct Reader;
 
-/// Scalars repeat nothing.
+/// Implements the visitor methods for scalars, which have no duplicate keys.
 macro_rules! scalars {
     ($($visit:ident: $type:ty),*) => {
         $(fn $visit<E>(self, _: $type) -> Result<Node, E> {

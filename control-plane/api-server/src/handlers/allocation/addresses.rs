@@ -19,16 +19,16 @@ use crate::storage::store::{Compare, Op};
 
 const PREFIX: &str = "/registry/ipaddresses/";
 const CIDRS: &str = "/registry/servicecidrs/";
-/// The ServiceCIDR of the cluster's own range.
+/// The name of the ServiceCIDR for the cluster's configured range.
 const OWN_CIDR: &str = "kubernetes";
-/// Free addresses are looked for at random this often before all are tried in order.
+/// The number of random probes for a free address before all addresses are scanned in order.
 const RANDOM_TRIES: usize = 32;
 
 fn key(address: IpAddr) -> Bytes {
     Bytes::from(format!("{PREFIX}{address}"))
 }
 
-/// The addresses that a Service has or asks for, or the texts that are none.
+/// Returns the cluster IPs that a Service has or requests. An entry that does not parse is returned as its text.
 fn own(service: &Value) -> Vec<Result<IpAddr, &str>> {
     let list = service.list(&["spec", "clusterIPs"]).iter();
     let mut texts: Vec<&str> = list.filter_map(Value::as_str).collect();
@@ -49,7 +49,7 @@ pub(super) fn held(service: &Value) -> Vec<IpAddr> {
     addresses.filter(|_| needs_address(service)).collect()
 }
 
-/// The cluster's own ranges, that of the primary family first.
+/// Returns the cluster's configured Service ranges, with that of the primary family first.
 fn cidrs(core: &Core) -> Vec<(IpAddr, u8)> {
     let secondary = core.settings.service_ranges.read().secondary_cidr;
     let primary = [core.settings.service_cidr].into_iter();
@@ -64,7 +64,7 @@ fn is_headless(service: &Value) -> bool {
     service.text(&["spec", "clusterIP"]) == "None" || first == Some("None")
 }
 
-/// Takes addresses for `new`, gives back those of `old` that it no longer has.
+/// Allocates the addresses for `new`, and releases those of `old` that `new` no longer has.
 pub(super) fn plan(
     core: &Core,
     old: Option<&Value>,
@@ -108,7 +108,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// An address for each family of the Service: the one that it has or asks for, or else a free one.
+/// Chooses an address for each of the Service's families: the one that it has or requests, or else a free one.
 fn choose(
     core: &Core,
     cidrs: &[(IpAddr, u8)],
@@ -133,7 +133,7 @@ fn choose(
     families.enumerate().map(of_family).collect()
 }
 
-/// Gives the addresses of a Service back.
+/// Releases the addresses of a Service.
 pub(super) fn release(old: &Value, extra_ops: &mut ExtraOps) {
     let keys = held(old).into_iter().map(key);
     extra_ops.ops.extend(keys.map(|key| Op::Delete { key }));
@@ -177,13 +177,13 @@ fn is_taken(core: &Core, address: IpAddr) -> bool {
         .is_some_and(|cache| cache.get(&address.to_string()).is_some())
 }
 
-/// The first usable address as a number, and how many there are: without the network's own and the broadcast address.
+/// The usable addresses of a range, as the first address and a count. The network and broadcast addresses are excluded.
 struct Range {
     first: u128,
     size: u128,
 }
 
-/// What addresses are taken from: the cluster's own range, then further ServiceCIDRs of its family that are ready.
+/// Returns the ranges to allocate from: the cluster's own range, followed by the other ready ServiceCIDRs of its family.
 fn ranges(core: &Core, (network, length): (IpAddr, u8)) -> Vec<Range> {
     let mut ranges = vec![range(network, length)];
     let further = core.caches.by_prefix(CIDRS).filter(|cache| cache.len() > 1);
@@ -232,7 +232,7 @@ fn free(core: &Core, cidr: (IpAddr, u8)) -> Option<IpAddr> {
     ranges.find_map(|range| free_in(core, &range, cidr.0.is_ipv4()))
 }
 
-/// A free address: from the upper part of the range first, which leaves the lower to those who choose for themselves.
+/// Finds a free address in the range. It prefers the upper part, which leaves the lower part to Services that request a specific address.
 fn free_in(core: &Core, range: &Range, is_ipv4: bool) -> Option<IpAddr> {
     let &Range { first, size } = range;
     let lower = (size / 16).clamp(16, 256).min(size);
@@ -268,7 +268,7 @@ fn from_number(number: u128, is_ipv4: bool) -> IpAddr {
     }
 }
 
-/// The first address of a network: that of the `kubernetes` Service.
+/// Returns the first address of the Service network, which belongs to the `kubernetes` Service.
 pub(crate) fn first_address(core: &Core) -> IpAddr {
     let (network, length) = core.settings.service_cidr;
     from_number(range(network, length).first, network.is_ipv4())

@@ -1,6 +1,6 @@
-//! The families of a Service's addresses: those that it asks for, as far as the cluster has them.
+//! Defaults and validates a Service's IP families against those that the cluster has.
 //!
-//! Only a Service without address and selector may name a family that the cluster lacks: what stands behind it is elsewhere.
+//! Only a headless Service without a selector may name a family that the cluster lacks, because its endpoints are outside the cluster.
 //!
 //! Upstream: `pkg/registry/core/service/storage/alloc.go`.
 
@@ -16,10 +16,12 @@ pub(super) fn of(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// Fills in the families and the policy of a Service that has an address or wants none. `own` are the cluster's, the primary first.
+/// Fills in the IP families and the family policy of a Service that has a cluster IP or is headless. `own` lists the cluster's families,
+/// the primary first.
 ///
 /// # Errors
-/// 422 for families that the cluster does not have.
+///
+/// Returns 422 for a family that the cluster does not have.
 pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &[&str]) -> Result<(), Status> {
     let is_free = is_free(service);
     if old.is_some_and(|old| self::is_free(old) == is_free && is_settled(service, old)) {
@@ -57,7 +59,7 @@ pub(super) fn settle(service: &mut Value, old: Option<&Value>, own: &[&str]) -> 
     Ok(())
 }
 
-/// Whether a Service has the families that it had; they were right then.
+/// Returns whether a Service's family policy, families and cluster IPs are set and unchanged, so that they were already validated.
 fn is_settled(service: &Value, old: &Value) -> bool {
     let fields = ["ipFamilyPolicy", "ipFamilies", "clusterIPs"];
     fields.iter().all(|field| {
@@ -66,13 +68,13 @@ fn is_settled(service: &Value, old: &Value) -> bool {
     })
 }
 
-/// Whether nothing of the cluster's own stands behind the Service.
+/// Returns whether the Service is headless and has no selector, so that it is not tied to the cluster's IP families.
 fn is_free(service: &Value) -> bool {
     let selector = service.map(&["spec", "selector"]);
     service.text(&["spec", "clusterIP"]) == "None" && selector.is_none_or(|map| map.is_empty())
 }
 
-/// What a Service says that does not go together.
+/// Adds errors for a Service whose `ipFamilyPolicy` contradicts its number of cluster IPs or IP families.
 fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::root("spec.ipFamilyPolicy");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
@@ -94,7 +96,7 @@ fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The families that a Service names, then those of its further addresses.
+/// Returns the IP families that a Service names, followed by the families of its further cluster IPs.
 fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErrors) -> Vec<Value> {
     let mut families = service.list(&["spec", "ipFamilies"]).to_vec();
     let ips = service.list(&["spec", "clusterIPs"]);
@@ -112,7 +114,7 @@ fn with_those_of_addresses(service: &Value, own: &[&str], errors: &mut FieldErro
     families
 }
 
-/// What a Service asks for that the cluster does not have.
+/// Adds errors for the IP families, or the dual stack, that a Service requires and the cluster lacks.
 fn missing(service: &Value, families: &[Value], own: &[&str], errors: &mut FieldErrors) {
     let path = FieldPath::root("spec");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn services_get_the_clusters_family() {
+    fn service_ip_families_default_to_those_of_the_cluster() {
         let selector = json!({"a": "b"});
         for (spec, expected) in [
             (json!({}), json!([SINGLE, ["IPv4"]])),
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn other_families_are_refused() {
+    fn ip_families_that_the_cluster_lacks_are_rejected() {
         for (spec, expected) in [
             (
                 json!({"ipFamilyPolicy": "RequireDualStack"}),
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dual_stack_cluster_gives_and_takes_the_second_family() {
+    fn dual_stack_cluster_adds_and_removes_the_secondary_family_of_a_service() {
         let (v4, both) = (json!(["IPv4"]), json!(["IPv4", "IPv6"]));
         let ips = json!(["10.43.0.9", "fd43::9"]);
         let prefer = "PreferDualStack";

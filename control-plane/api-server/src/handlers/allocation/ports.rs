@@ -17,7 +17,7 @@ use crate::storage::store::{Compare, Op};
 
 const PREFIX: &str = "/registry/ranges/servicenodeports/";
 
-/// The first and the last port that Services may have on nodes.
+/// Returns the first and the last port of the node port range.
 fn range(core: &Core) -> (i64, i64) {
     let ports = core.settings.service_ranges.read().node_ports.clone();
     ((*ports.start()).into(), (*ports.end()).into())
@@ -42,7 +42,7 @@ fn has_ports(service: &Value) -> bool {
     }
 }
 
-/// Port of health checks for load balancers that keep the client's address.
+/// Returns whether the Service needs a health check node port, which a LoadBalancer with `externalTrafficPolicy: Local` does.
 fn wants_health_port(service: &Value) -> bool {
     service_type(service) == "LoadBalancer"
         && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
@@ -59,7 +59,7 @@ pub(super) fn held(service: &Value) -> BTreeSet<i64> {
     ports.chain(health.filter(|p| *p != 0)).collect()
 }
 
-/// Takes ports for `new`, gives back those of `old` that it no longer has.
+/// Allocates the node ports for `new`, and releases those of `old` that `new` no longer has.
 pub(super) fn plan(
     core: &Core,
     old: Option<&Value>,
@@ -126,7 +126,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Gives ports back, but those that are kept.
+/// Releases the node ports of `old`, except those in `kept`.
 pub(super) fn release(old: &Value, kept: &[i64], extra_ops: &mut ExtraOps) {
     let gone = held(old).into_iter().filter(|p| !kept.contains(p));
     extra_ops

@@ -65,7 +65,7 @@ fn document(cx: &Context, document: Option<impl Serialize>) -> Result<Response, 
     render::value(cx, StatusCode::OK, &value(document)?)
 }
 
-/// With an ETag, by which clients keep the document in a cache.
+/// Serves the aggregated discovery document, with an ETag so that clients can cache it.
 fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Response, Status> {
     let (state, served) = (core.aggregator.state(), core.registry.snapshot());
     let document = served.document_at(state, &format!("{path} {version}"), |served| {

@@ -1,6 +1,6 @@
-//! `/xebec/secrets-encryption`: GET reports which keys the stored Secrets are encrypted with, POST changes the key.
+//! `/xebec/secrets-encryption`: GET reports which keys the stored Secrets are encrypted with, and POST changes the key.
 //!
-//! No default role names the path: it is the superusers' until an administrator gives it to others.
+//! No default role names the path, so only superusers can use it until an administrator grants it to others.
 
 use api_machinery::Status;
 use http::{Method, StatusCode};

@@ -15,12 +15,12 @@ use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::storage::readiness::{ETCD, INFORMER_SYNC};
 
-/// They pass whenever the server responds at all. `/livez` has no others: the process restarts its own tasks, and a
-/// restart brings back neither a quorum nor disk space.
+/// The health checks that pass whenever the server responds at all. `/livez` has no others, because the process restarts its own tasks, and
+/// a restart brings back neither a quorum nor disk space.
 const ALWAYS: [&str; 2] = ["ping", "log"];
 const SHUTDOWN: &str = "shutdown";
-/// The checks with which another master would serve a client better. All others only show: a failure that all masters
-/// share, or that requests do not feel, must not empty a load balancer.
+/// The checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
+/// displayed: one that all masters share, or that does not affect requests, must not empty a load balancer.
 const NOT_READY_ON: [&str; 6] = [
     ETCD,
     INFORMER_SYNC,
@@ -70,7 +70,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     })
 }
 
-/// `/metrics/slis`. A scrape counts as a probe of each endpoint: no kubelet probes a master.
+/// Builds the page `/metrics/slis`. A scrape counts as a probe of each health endpoint, because no kubelet probes a master.
 pub(super) fn slis(core: &Core) -> Page {
     let results = &core.metrics.health_checks;
     for (name, problem) in checks(core) {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_another_master_does_better_fails_an_endpoint() {
+    fn health_endpoint_fails_only_for_checks_that_another_master_could_pass() {
         #[rustfmt::skip]
         let table = [
             ("readyz", "etcd", true, false, "[-]etcd failed: it broke. Fix: repair it\n"),

@@ -1,4 +1,4 @@
-//! `/openapi/v2` and `/openapi/v3`: the schema of everything served, made when asked for and kept by clients.
+//! `/openapi/v2` and `/openapi/v3`: the schemas of all served APIs, generated on demand and cached by clients.
 
 use std::io;
 use std::sync::Arc;
@@ -19,12 +19,13 @@ use crate::handlers::Core;
 use crate::registry::crd::CrdInfo;
 use crate::registry::snapshot::RegistrySnapshot;
 
-/// What clients ask for, and what they are answered: `@` is no part of a media type, and Go's parser refuses it.
+/// The media type with which clients request OpenAPI v2 in protobuf. The response uses another spelling, because `@` is invalid in a media
+/// type and Go's parser rejects it.
 const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const V3_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3@v1.0+protobuf";
 const FOREVER: HeaderValue = HeaderValue::from_static("public, immutable");
-/// A year ahead, as clients expect of what never changes under its URL.
+/// An expiry date far in the future, as clients expect for a document that never changes under its URL.
 const FAR_FUTURE: HeaderValue = HeaderValue::from_static("Fri, 31 Dec 2099 23:59:59 GMT");
 
 pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Status> {
@@ -112,7 +113,7 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
     Ok(response)
 }
 
-/// The document of a version of custom resources; none for other paths.
+/// Writes the OpenAPI document for one group version of custom resources. Returns `None` for other paths.
 fn custom_version(
     served: &RegistrySnapshot,
     path: &str,
@@ -134,7 +135,7 @@ fn custom_version(
     Some(structural::write_openapi_v3(&definitions, version, out))
 }
 
-/// What custom resources add to the document of everything.
+/// Returns the parts that custom resources add to the OpenAPI document of all APIs.
 fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
     let mut parts = OpenApiParts::default();
     let shown = served.crds.values().filter(|d| !d.served.is_empty());
@@ -146,7 +147,7 @@ fn custom_parts(served: &RegistrySnapshot) -> OpenApiParts {
     parts
 }
 
-/// Sets the tag; returns 304 where the client has that already.
+/// Sets the response's ETag, and returns a 304 response if the client already has that version.
 fn tagged(cx: &Context, response: &mut Response, tag: &str) -> Option<Response> {
     if let Ok(value) = HeaderValue::from_str(tag) {
         response.headers.insert(ETAG, value);

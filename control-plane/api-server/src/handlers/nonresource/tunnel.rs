@@ -1,7 +1,7 @@
-//! `POST /xebec/tunnel`: a node's agent offers to connect to what runs there.
+//! `POST /xebec/tunnel`: a node's agent opens a tunnel through which the server can connect to what runs on that node.
 //!
-//! The agent's request is upgraded to HTTP/2 with the roles turned round: this side asks (`CONNECT ADDRESS:PORT`), the agent
-//! connects and carries the bytes.
+//! The agent's request is upgraded to HTTP/2 with the roles reversed: the server sends `CONNECT ADDRESS:PORT`, and the agent connects and
+//! relays the bytes.
 
 use api_machinery::Status;
 use auth::node_name;
@@ -13,13 +13,14 @@ use crate::endpoints::{Context, Response, TEXT};
 use crate::handlers::Core;
 
 pub(crate) const PATH: &str = "/xebec/tunnel";
-/// What both sides call the protocol in `Upgrade`.
+/// The tunnel's protocol name in the `Upgrade` header.
 const PROTOCOL: &str = "xebec-tunnel";
 
-/// Takes over the connection of a request.
+/// Upgrades the request's connection to a tunnel.
 ///
 /// # Errors
-/// 403 for all but nodes, 400 without the upgrade.
+///
+/// Returns 403 if the user is not a node, and 400 if the request asks for no upgrade.
 pub(crate) fn accept(core: &Core, cx: &Context) -> Result<Response, Status> {
     if cx.method != Method::POST {
         return Err(Status::method_not_allowed());

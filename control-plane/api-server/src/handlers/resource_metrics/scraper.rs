@@ -1,6 +1,6 @@
-//! Asks the nodes' agents what their pods use, when somebody wants to know, and keeps the responses for a moment.
+//! Fetches resource usage from the nodes' agents on demand, and caches it briefly.
 //!
-//! Agents are asked side by side. One that takes long is not waited for; its response is cached for whoever asks next.
+//! Agents are queried in parallel. A slow agent is not waited for, and its response is cached for the next caller.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use tokio::time::{Instant, timeout};
 
 use super::summary::NodeStats;
 
-/// How long metrics are good. Autoscalers look every 15 s.
+/// How long a node's metrics are cached. Autoscalers poll every 15 s.
 const CACHE_TTL: Duration = Duration::from_secs(5);
-/// How long whoever asks waits for a node, and for one that did not respond the last time.
+/// How long a request waits for a node's metrics.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const UNRESPONSIVE_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long an agent may take.
+/// The timeout for fetching the stats of one agent.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Agents that are asked at the same time.
+/// The maximum number of agents that are scraped concurrently.
 const CONCURRENT_SCRAPES: usize = 64;
-/// Metrics that nobody has wanted for so long are forgotten.
+/// The time after which metrics that were not requested are evicted from the cache.
 const IDLE_TTL: Duration = Duration::from_secs(300);
 
 /// Fetches the stats summary of a node's agent.
@@ -34,13 +34,13 @@ pub(crate) trait Source: Send + Sync + 'static {
     async fn summary(&self, node: &str) -> Result<Bytes, Status>;
 }
 
-/// What is known of one node.
+/// The cached metrics and the scrape state of one node.
 #[derive(Clone, Debug, Default)]
 struct NodeEntry {
     metrics: Option<Arc<NodeStats>>,
-    /// When the agent answered, or failed to.
+    /// The time at which the last scrape succeeded or failed.
     since: Option<Instant>,
-    /// Since when it is being asked.
+    /// The start time of the scrape in progress, if there is one.
     asked: Option<Instant>,
     wanted: Option<Instant>,
 }
@@ -50,7 +50,7 @@ impl NodeEntry {
         self.since.is_some_and(|since| since.elapsed() < CACHE_TTL)
     }
 
-    /// How long the response is worth waiting for.
+    /// Returns how long to wait for this node's response.
     fn wait_timeout(&self) -> Duration {
         let is_silent = self.since.is_some() && self.metrics.is_none();
         let waited = self.asked.map_or(Duration::ZERO, |at| at.elapsed());
@@ -65,7 +65,7 @@ impl NodeEntry {
 
 type Slot = Arc<watch::Sender<NodeEntry>>;
 
-/// The agents' metrics.
+/// Fetches and caches the metrics of the nodes' agents.
 pub(crate) struct Scraper {
     source: Arc<dyn Source>,
     nodes: Mutex<HashMap<String, Slot>>,
@@ -81,7 +81,7 @@ impl Scraper {
         }
     }
 
-    /// The metrics of these nodes, as far as they are to be had soon.
+    /// Returns the metrics of those of the nodes that are cached or respond in time.
     pub(super) async fn of(&self, nodes: Vec<String>) -> HashMap<String, Arc<NodeStats>> {
         let asked = nodes.into_iter().map(|name| async move {
             let metrics = self.of_one(&name).await?;
@@ -126,7 +126,7 @@ impl Scraper {
     }
 }
 
-/// Asks one agent.
+/// Fetches the stats of one agent.
 async fn scrape(source: Arc<dyn Source>, permits: Arc<Semaphore>, name: String, slot: Slot) {
     let _permit = permits.acquire().await;
     let metrics = match timeout(SCRAPE_TIMEOUT, source.summary(&name)).await {
@@ -158,7 +158,7 @@ mod tests {
 
     const METRICS: &str = r#"{"node": {"cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": 5}, "memory": {"workingSetBytes": 1}}}"#;
 
-    /// Nodes called `slow` answer after a minute, and `broken` not at all.
+    /// A fake stats source: a node called `slow` responds after a minute, and one called `broken` does not respond.
     #[derive(Default)]
     struct Nodes(AtomicUsize);
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nodes_that_nobody_wants_are_forgotten() {
+    async fn unrequested_node_metrics_are_evicted() {
         let agents = Scraper::new(Arc::new(Nodes::default()));
         names(&agents).await;
         tokio::time::sleep(IDLE_TTL).await;

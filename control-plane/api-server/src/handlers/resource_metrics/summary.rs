@@ -5,17 +5,17 @@ use std::collections::HashMap;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat, SignedDuration, Timestamp, parse_time};
 use serde_json::{Value, json};
 
-/// Kubelets measure over about this long, and do not say so.
+/// The sampling window that is assumed for kubelets, which measure over about this long and do not report it.
 const KUBELETS_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
-/// Processors and memory in use, as the API writes them.
+/// The CPU and memory usage, as the metrics API reports it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Usage {
     nanocores: u64,
     bytes: u64,
     /// When the sample was taken.
     pub at: Timestamp,
-    /// How long processor time was counted until then.
+    /// The length of the interval, ending at the sample, over which CPU time was measured.
     pub window: SignedDuration,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Usage {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NodeStats {
     pub node: Option<Usage>,
-    /// By namespace and name: each container's name and use. Pods of which something is not known yet are left out.
+    /// The name and usage of each container, by the pod's namespace and name. Pods with incomplete metrics are left out.
     pub pods: HashMap<(String, String), Vec<(String, Usage)>>,
 }
 
@@ -45,7 +45,7 @@ impl NodeStats {
 }
 
 impl Usage {
-    /// None while the processors' use has not been measured, or the memory's is not known.
+    /// Parses the usage from an agent's stats. Returns `None` if the CPU or the memory usage is not known yet.
     fn parse(stats: &Value) -> Option<Self> {
         let seconds = stats
             .field(&["cpu", "windowSeconds"])
@@ -60,7 +60,7 @@ impl Usage {
         })
     }
 
-    /// `{"cpu": "12345n", "memory": "1024Ki"}`.
+    /// Returns the usage as quantities, such as `{"cpu": "12345n", "memory": "1024Ki"}`.
     pub fn quantities(&self) -> Value {
         let cpu = Quantity::parse(&format!("{}n", self.nanocores)).unwrap_or(Quantity::ZERO);
         let bytes = i64::try_from(self.bytes).unwrap_or(i64::MAX);
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_is_shown_once_all_of_it_was_measured() {
+    fn pod_has_metrics_only_once_all_its_containers_were_measured() {
         let stats = |name: &str, nanocores: Value| {
             json!({"name": name, "cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": nanocores, "windowSeconds": 15.5},
                 "memory": {"workingSetBytes": 2_097_152}})
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kubelets_summary_will_do() {
+    fn kubelet_summary_without_a_window_gets_the_default_window() {
         let summary = json!({"node": {"cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": 5},
             "memory": {"workingSetBytes": 1}}});
         let node = NodeStats::parse(&summary).node.expect("measured");

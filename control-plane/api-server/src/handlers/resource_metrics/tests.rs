@@ -1,4 +1,4 @@
-//! The API over an agent that the tests run on loopback: by name, by label, as a Table; and for users with few permissions.
+//! Tests the metrics API against an agent on loopback: by name, by label, as a Table, and for users with few permissions.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -35,7 +35,7 @@ fn summary() -> String {
     json!({"node": stats(500_000_000, 1 << 30), "pods": pods}).to_string()
 }
 
-/// An agent that serves its summary, at this port.
+/// Starts an agent that serves its stats summary, and returns its port.
 async fn agent(cluster: &Cluster) -> u16 {
     let identity = cluster.pki.node_identity("n", &[LOOPBACK]);
     let files = identity.expect("certificates").serving;
@@ -71,7 +71,7 @@ async fn agent(cluster: &Cluster) -> u16 {
     port
 }
 
-/// One that hangs up on everybody, at this port.
+/// Starts an agent that closes every connection at once, and returns its port.
 async fn broken_agent() -> u16 {
     let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -79,7 +79,7 @@ async fn broken_agent() -> u16 {
     port
 }
 
-/// A node `n` with an agent, one whose agent reports nothing, and pods on both.
+/// Starts a cluster with a node `n` that has a working agent, a node whose agent reports nothing, and pods on both.
 async fn cluster() -> Cluster {
     let cluster = Cluster::start().await;
     let ports = [
@@ -172,7 +172,7 @@ async fn metrics_come_from_the_agents() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_or_not_allowed_is_refused() {
+async fn metrics_requests_for_missing_or_forbidden_objects_are_rejected() {
     let cluster = cluster().await;
     for (path, code, message) in [
         (

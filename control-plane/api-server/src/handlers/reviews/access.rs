@@ -1,4 +1,4 @@
-//! SubjectAccessReview and its kin: may someone do something?
+//! SubjectAccessReview and its variants, which ask whether a user may perform an action.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::Reviews;
 
 const GROUP: &str = "authorization.k8s.io";
 
-/// `SubjectAccessReview`: about any user.
+/// Evaluates a `SubjectAccessReview`, which may be about any user.
 pub(super) async fn subject(reviews: &Reviews, object: &Value) -> StatusResult<Value> {
     let mut errors = check_attributes(object);
     errors.extend(check_subject(object));
@@ -19,13 +19,13 @@ pub(super) async fn subject(reviews: &Reviews, object: &Value) -> StatusResult<V
     Ok(response(reviews, &named_user(object), object).await)
 }
 
-/// `SelfSubjectAccessReview`: about the one who asks.
+/// Evaluates a `SelfSubjectAccessReview`, which is about the requesting user.
 pub(super) async fn own(reviews: &Reviews, user: &UserInfo, object: &Value) -> StatusResult<Value> {
     refuse("SelfSubjectAccessReview", &check_attributes(object))?;
     Ok(response(reviews, user, object).await)
 }
 
-/// `LocalSubjectAccessReview`: about any user, in one namespace.
+/// Evaluates a `LocalSubjectAccessReview`, which is about any user in one namespace.
 pub(super) async fn local(
     reviews: &Reviews,
     namespace: &str,
@@ -157,7 +157,8 @@ async fn response(reviews: &Reviews, user: &UserInfo, object: &Value) -> Value {
     status
 }
 
-/// As a request would have it; requirements that are no equality say nothing to our authorizers.
+/// Converts a review's field selector to its query string form. Requirements other than equality are dropped, because the authorizers do
+/// not use them.
 fn field_selector(selector: &Value) -> String {
     let raw = selector.text(&["rawSelector"]);
     if !raw.is_empty() {
@@ -176,7 +177,7 @@ fn field_selector(selector: &Value) -> String {
     equalities.collect::<Vec<_>>().join(",")
 }
 
-/// As a request would have it. One that is invalid restricts nothing.
+/// Converts a review's label selector to its query string form. An invalid selector restricts nothing.
 fn label_selector(selector: &Value) -> String {
     match selector.list(&["requirements"]) {
         [] => selector.text(&["rawSelector"]).to_owned(),

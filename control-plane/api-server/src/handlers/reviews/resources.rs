@@ -1,4 +1,4 @@
-//! The review kinds as the pipeline finds them: one virtual resource each.
+//! Registers each review kind with the pipeline as a virtual resource.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::handlers::extension::{VirtualRequest, VirtualResource};
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
-/// Group, plural, kind.
+/// The group, plural and kind of each review resource.
 const RESOURCES: [(&str, &str, &str); 6] = [
     (AUTHORIZATION, "subjectaccessreviews", "SubjectAccessReview"),
     (
@@ -44,7 +44,7 @@ struct ReviewResource {
     kind: &'static str,
 }
 
-/// All of them.
+/// Returns the virtual resources of all review kinds.
 pub(crate) fn review_resources(
     authentication: &Authentication,
     authorization: &Authorization,

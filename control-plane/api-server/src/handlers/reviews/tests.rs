@@ -72,7 +72,7 @@ fn access_reviews_report_permissions() {
 }
 
 #[test]
-fn identity_is_reported() {
+fn self_subject_review_and_token_review_report_the_identity() {
     check(
         "SelfSubjectReview",
         json!({}),

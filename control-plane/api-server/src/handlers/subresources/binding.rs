@@ -83,8 +83,11 @@ async fn assign(
     render::value(cx, StatusCode::CREATED, &DONE)
 }
 
+/// Checks the target of a binding.
+///
 /// # Errors
-/// For a binding to something else than a node.
+///
+/// Fails if the target is not a node.
 fn check(binding: &Value) -> Result<(), Status> {
     let mut errors = Vec::new();
     let target = FieldPath::root("target");

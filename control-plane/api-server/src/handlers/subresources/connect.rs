@@ -1,5 +1,5 @@
-//! Requests that open a stream (`exec`, `attach`, `portforward`, `proxy`), as admission sees them: an object of options, made
-//! of the request's parameters.
+//! Admission for requests that open a stream (`exec`, `attach`, `portforward`, `proxy`). Plugins see an options object that is built from
+//! the request's parameters.
 
 use admission::Operation;
 use api_machinery::{Status, query_bool};
@@ -10,10 +10,10 @@ use crate::endpoints::Context;
 use crate::handlers::{Core, admission_chain};
 use crate::registry::Resource;
 
-/// How a parameter stands in the options.
+/// The type with which a query parameter appears in the options object.
 #[derive(Clone, Copy)]
 enum Form {
-    /// Left out unless it is true.
+    /// A boolean, which is omitted unless it is true.
     Flag,
     Text,
     Texts,
@@ -86,10 +86,11 @@ fn document(kind: &str, parameters: Parameters, query: &str) -> Value {
     options.into()
 }
 
-/// Lets admission refuse the stream.
+/// Runs admission on a request that opens a stream.
 ///
 /// # Errors
-/// What the first plugin to refuse says.
+///
+/// Returns the first plugin's rejection.
 pub(super) async fn admit(
     core: &Core,
     cx: &Context,
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_become_options() {
+    fn query_parameters_become_the_connect_options_object() {
         let query = "stdin=true&stdout=1&stderr=false&container=c&command=sh&command=-c";
         assert_eq!(
             document("PodExecOptions", EXEC, query),

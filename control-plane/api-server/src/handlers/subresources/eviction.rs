@@ -26,9 +26,9 @@ const EXPECTED: Expected<'static> = Expected {
     api_version: "policy/v1",
     kind: "Eviction",
 };
-/// Times that the budget is read again because it changed meanwhile.
+/// The maximum number of attempts when the disruption budget changes concurrently.
 const ATTEMPTS_LIMIT: usize = 20;
-/// Pods that a budget remembers as being evicted at most, before it has to catch up.
+/// The maximum number of pods that a budget may list as being evicted before its controller has to catch up.
 const DISRUPTED_PODS_LIMIT: usize = 2000;
 
 pub(super) async fn run(
@@ -103,7 +103,7 @@ async fn evict(
     unreachable!("the loop ends with a response")
 }
 
-/// Evicts a pod that budgets count. `pinned` are the options that hold only for the pod as it is now.
+/// Evicts a pod that counts towards disruption budgets. `pinned` are delete options that apply only to the pod's current version.
 async fn evict_healthy(
     core: &Core,
     cx: &Context,
@@ -183,7 +183,7 @@ fn pod_is_over(pod: &Value) -> bool {
     validation::is_pod_terminal(pod) || pod.is_being_deleted()
 }
 
-/// Pods that run nowhere disturb nobody.
+/// Returns whether the pod can be evicted regardless of budgets, because it is pending or has ended.
 fn ignores_budgets(pod: &Value) -> bool {
     pod_is_over(pod) || pod.text(&["status", "phase"]) == "Pending"
 }
@@ -196,11 +196,11 @@ fn is_ready(pod: &Value) -> bool {
 }
 
 enum Obstacle {
-    /// No budget stands against it, or it was charged.
+    /// No budget blocks the eviction, or the budget was charged for it.
     Nothing,
     /// The budget changed meanwhile.
     Changed,
-    /// The pod does not count as healthy and the named budget lets it go as it is.
+    /// The pod is unhealthy, and the named budget allows its eviction without a charge.
     Unhealthy(String),
 }
 

@@ -22,7 +22,7 @@ use crate::registry::Resource;
 struct SchemeNamePort<'a> {
     is_https: bool,
     name: &'a str,
-    /// Empty if none is asked for.
+    /// The requested port, or empty if the URL names none.
     port: &'a str,
 }
 
@@ -114,8 +114,8 @@ pub(super) async fn service(
     send(core, cx, &requested, target, body).await
 }
 
-/// One of the endpoints behind a service's port, chosen by chance. Only pods are reached: whoever may write endpoints could
-/// otherwise let the API server speak to anything.
+/// Picks a random endpoint of a Service's port. Only pods are eligible, because a user who may write endpoints could otherwise make the API
+/// server connect to any address.
 fn endpoint(
     core: &Core,
     cx: &Context,
@@ -247,7 +247,7 @@ fn split_path(path: &str, is_namespaced: bool) -> (&str, &str) {
     path.split_at(end)
 }
 
-/// The path without steps back and on the spot: not every server would understand them alike.
+/// Resolves `.` and `..` segments in the path, because not every server would interpret them alike.
 fn resolved(path: &str) -> Cow<'_, str> {
     let leads_back = |part: &str| matches!(part, "." | "..");
     if !decode(path).split('/').any(leads_back) {
@@ -272,7 +272,7 @@ fn resolved(path: &str) -> Cow<'_, str> {
     format!("/{}{end}", parts.join("/")).into()
 }
 
-/// The object that the request is about, as it is now.
+/// Reads the current state of the object that the request names.
 async fn object(
     core: &Core,
     cx: &Context,
@@ -291,7 +291,7 @@ async fn object(
         .parse())
 }
 
-/// Another object of the request's namespace.
+/// Reads another object in the request's namespace.
 fn stored(core: &Core, cx: &Context, plural: &str, name: &str) -> Result<Option<Value>, Status> {
     let resource = core.registry.preferred("", plural);
     let resource = resource.ok_or_else(Status::no_such_path)?;
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn no_path_leads_out_of_the_proxy() {
+    fn proxy_path_cannot_escape_with_dot_segments() {
         for (path, expect) in [
             ("//b%2Fc/..d/", "//b%2Fc/..d/"),
             ("/a/./b%20c/../d/", "/a/d/"),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_a_path_stays_as_it_was_written() {
+    fn path_after_proxy_is_forwarded_as_written() {
         for (path, is_namespaced, expect) in [
             ("/api/v1/namespaces/a/pods/p/proxy", true, ("proxy", "")),
             (

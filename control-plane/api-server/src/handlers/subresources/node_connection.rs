@@ -1,4 +1,4 @@
-//! What the API server asks of a node's agent: logs, exec, attach, port-forward.
+//! The API server's requests to a node's agent: logs, exec, attach and port-forward.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::handlers::{Core, verbs};
 use crate::proxy::{Destination, forward, page};
 use crate::registry::Resource;
 
-/// The port of an agent that does not say.
+/// The port of an agent whose Node reports none.
 const DEFAULT_PORT: u16 = 10250;
-/// In which order a node's addresses are tried.
+/// The types of node addresses, in the order in which they are tried.
 const ADDRESS_TYPES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
-/// Parameters of `log` that the agent understands: the booleans, and the others.
+/// The boolean parameters of `log` that the agent understands.
 const LOG_FLAGS: [&str; 3] = ["follow", "previous", "timestamps"];
 const LOG_PARAMETERS: [&str; 5] = [
     "sinceSeconds",
@@ -103,7 +103,7 @@ pub(super) async fn port_forward(
     forward(&core.dialer, cx, to_agent(core, &pod, path)?, body, false).await
 }
 
-/// A stream that is opened by a GET (WebSocket) needs the same right as one that is opened by a POST.
+/// Authorizes the verb `create`, so that a stream opened by a GET (WebSocket) needs the same permission as one opened by a POST.
 fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
     let info = RequestInfo {
         verb: "create",
@@ -112,7 +112,7 @@ fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
     core.authorize(&cx.user, &info)
 }
 
-/// Of a repeated parameter the first counts, as it does for admission.
+/// Returns whether a boolean query parameter is true. If it is repeated, the first value counts, as it does for admission.
 fn is_set(query: &str, flag: &str) -> bool {
     query_pairs(query)
         .find(|(key, _)| key == flag)
@@ -125,7 +125,7 @@ fn named_pairs(query: &str, names: &[&str]) -> impl Iterator<Item = (String, Str
         .map(|(key, value)| (key.into_owned(), value.into_owned()))
 }
 
-/// The agent gets booleans in one spelling, whichever the client chose.
+/// Returns the `log` parameters for the agent, with booleans normalized to one spelling.
 fn log_parameters(query: &str) -> Vec<(String, String)> {
     let flags = LOG_FLAGS.into_iter().filter(|flag| is_set(query, flag));
     let flags = flags.map(|flag| (flag.to_owned(), "true".to_owned()));
@@ -157,7 +157,7 @@ fn scheduled(pod: &Value) -> Result<(), Status> {
     }
 }
 
-/// The container that is meant: the named one, or the only one.
+/// Returns the container to use: the named one, or else the pod's only container.
 fn container(pod: &Value, named: Option<&str>) -> Result<String, Status> {
     let names = |field: &str| -> Vec<String> {
         pod.list(&["spec", field])
@@ -225,15 +225,16 @@ fn encode_into(text: &str, out: &mut String) {
     }
 }
 
-/// A page of a node's agent, asked for in this server's own name.
+/// Fetches a path from a node's agent with this server's own credentials.
 ///
 /// # Errors
-/// 404 for a node that is not there; 500 where its agent is not reached, and what that refuses.
+///
+/// Returns 404 if the node does not exist, 500 if its agent is unreachable, and the agent's error if it rejects the request.
 pub(crate) async fn agent_page(core: &Core, node: &str, path: &str) -> Result<Bytes, Status> {
     page(&core.dialer, at_node(core, node, path.to_owned())?).await
 }
 
-/// The agent of the pod's node.
+/// Returns the destination for a request to the agent on the pod's node.
 fn to_agent(core: &Core, pod: &Value, path: String) -> Result<Destination, Status> {
     at_node(core, pod.text(&["spec", "nodeName"]), path)
 }
@@ -252,14 +253,14 @@ fn at_node(core: &Core, node: &str, path: String) -> Result<Destination, Status>
     })
 }
 
-/// By what agents know the API server, and by which CAs it knows them.
+/// Returns the TLS configuration for connections to agents: the API server's client certificate, and the CAs that verify agents.
 pub(super) fn agent_tls(core: &Core) -> Result<Arc<rustls::ClientConfig>, Status> {
     core.kubelet_tls.clone().ok_or_else(|| {
         Status::service_unavailable("this server has no certificate for connections to nodes")
     })
 }
 
-/// Where a node's agent listens, as the node says.
+/// Returns the address and port of a node's agent, as its Node reports them.
 pub(super) fn agent(core: &Core, name: &str) -> Result<(IpAddr, u16), Status> {
     let nodes = core
         .registry
@@ -299,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_the_agents() {
+    fn stream_path_has_the_format_that_the_agent_expects() {
         let pod = json!({"metadata": {"namespace": "a", "name": "b"}});
         let pairs = [
             ("command".to_owned(), "sh -c".to_owned()),
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_container_needs_no_name() {
+    fn container_name_is_optional_for_a_pod_with_one_container() {
         let one = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         assert_eq!(container(&one, None).expect("container"), "c");
         assert_eq!(
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_gets_booleans_in_one_spelling() {
+    fn boolean_parameters_are_normalized_for_the_agent() {
         let text = |pairs: Vec<(String, String)>| {
             Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}")))
         };

@@ -10,7 +10,7 @@ use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, verbs};
 use crate::registry::Resource;
 
-/// What a subresource changes; none if it does not show its object.
+/// Returns which part of the object a subresource updates, or `None` if its body is not the object itself.
 pub(super) fn path(resource: &Resource, subresource: &str) -> Option<UpdatePath> {
     if subresource == "status" {
         return Some(UpdatePath::Status);

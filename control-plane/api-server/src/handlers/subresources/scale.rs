@@ -81,7 +81,7 @@ enum ScaleUpdate {
     JsonPatch(api_machinery::JsonPatch),
 }
 
-/// The object with the replicas of `scale`, under the conditions that it names.
+/// Returns the object with the replica count of `scale`, subject to the preconditions that `scale` names.
 fn changed(resource: &Resource, current: &Value, scale: &Value) -> Result<Value, Status> {
     let replicas = scale.number(&["spec", "replicas"]).unwrap_or(0);
     // That of a custom resource is checked with the object.
@@ -118,7 +118,7 @@ fn changed(resource: &Resource, current: &Value, scale: &Value) -> Result<Value,
     Ok(object)
 }
 
-/// What a patch is applied to: a custom resource may get its first number of replicas by one.
+/// Returns the Scale to which a patch is applied. A custom resource may have no replica count yet, and get its first one from the patch.
 fn patched_scale(resource: &Resource, object: &Value) -> Result<Value, Status> {
     match resource.types.scale() {
         Some(custom) => custom.get_for_update(object),

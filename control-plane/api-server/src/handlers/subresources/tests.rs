@@ -1,4 +1,4 @@
-//! What each subresource lets users change who may do nothing else.
+//! Tests what each subresource lets a user change who has no other permissions.
 
 use api_client::Verb;
 use api_machinery::KindTable;
@@ -23,7 +23,7 @@ fn refused(outcome: Outcome, code: u16, part: &str) {
     assert!(found == code && message.contains(part), "{found} {message}");
 }
 
-/// What an object of each kind needs; a kind with a status that is missing here fails the test below.
+/// Returns a minimal valid spec for a kind. The status test fails if a kind with a status is missing here.
 fn spec_of(kind: &str) -> Value {
     let template = json!({"metadata": {"labels": {"a": "b"}},
         "spec": {"restartPolicy": "Always", "containers": [{"name": "c", "image": "i"}]}});
@@ -97,7 +97,7 @@ fn kept_metadata(kind: &str) -> &'static [&'static str] {
 }
 
 #[tokio::test]
-async fn a_status_changes_no_more_than_upstreams() {
+async fn status_update_changes_only_the_fields_that_upstream_allows() {
     let cluster = Cluster::start().await;
     let kinds = KindTable::builtin();
     let wanted = json!({
@@ -143,7 +143,7 @@ async fn a_status_changes_no_more_than_upstreams() {
 }
 
 #[tokio::test]
-async fn who_approves_does_not_sign_and_who_signs_does_not_approve() {
+async fn csr_approval_cannot_set_the_certificate_and_csr_status_cannot_approve() {
     let cluster = Cluster::start().await;
     for (user, verb, part) in [
         ("approver", "approve", "approval"),
@@ -245,7 +245,7 @@ fn variants(
 }
 
 #[tokio::test]
-async fn a_debug_container_is_all_that_its_subresource_adds() {
+async fn ephemeralcontainers_subresource_changes_only_ephemeral_containers() {
     let cluster = Cluster::start().await;
     cluster
         .grant(
@@ -294,7 +294,7 @@ async fn a_debug_container_is_all_that_its_subresource_adds() {
 }
 
 #[tokio::test]
-async fn a_debug_container_keeps_to_the_namespaces_security() {
+async fn ephemeral_container_is_subject_to_pod_security() {
     let cluster = Cluster::start().await;
     let pod_before = pod("p", json!({}));
     cluster.post(PODS, &pod_before).await;
@@ -328,7 +328,7 @@ async fn a_debug_container_keeps_to_the_namespaces_security() {
 }
 
 #[tokio::test]
-async fn a_resize_changes_the_size_alone() {
+async fn resize_subresource_changes_only_container_resources() {
     let cluster = Cluster::start().await;
     cluster
         .grant("sizer", &["patch", "update"], "", &["pods/resize"])
@@ -367,7 +367,7 @@ async fn a_resize_changes_the_size_alone() {
 }
 
 #[tokio::test]
-async fn a_resize_keeps_to_its_node_its_limits_and_its_quota() {
+async fn resize_respects_node_capacity_limit_ranges_and_quota() {
     let cluster = Cluster::start().await;
     let node = json!({"metadata": {"name": "n"}, "status": {"capacity": {"cpu": "2", "memory": "2Gi", "pods": "9"}}});
     let node = cluster.post("/api/v1/nodes", &node).await;
@@ -407,7 +407,7 @@ async fn a_resize_keeps_to_its_node_its_limits_and_its_quota() {
 }
 
 #[tokio::test]
-async fn a_pod_is_bound_by_the_old_route_too() {
+async fn pod_can_be_bound_through_the_legacy_bindings_route() {
     let cluster = Cluster::start().await;
     cluster.post(PODS, &pod("p", json!({}))).await;
     let binding = |kind: &str| json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p", "labels": {"b": "c"}}, "target": {"kind": kind, "name": "n"}});
@@ -432,7 +432,7 @@ async fn a_pod_is_bound_by_the_old_route_too() {
 }
 
 #[tokio::test]
-async fn a_scale_is_a_number() {
+async fn scale_rejects_replicas_that_are_not_a_number() {
     let cluster = Cluster::start().await;
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let deployment = json!({"metadata": {"name": "d"}, "spec": spec_of("Deployment")});
@@ -459,7 +459,7 @@ async fn a_scale_is_a_number() {
 }
 
 #[tokio::test]
-async fn a_namespace_gives_up_its_finalizer_and_nothing_else() {
+async fn namespace_finalize_subresource_changes_only_the_finalizers() {
     let cluster = Cluster::start().await;
     let path = "/api/v1/namespaces/default/finalize";
     let mut namespace = cluster.get("/api/v1/namespaces/default").await;

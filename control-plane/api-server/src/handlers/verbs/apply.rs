@@ -23,11 +23,11 @@ use crate::registry::{Resource, prepare};
 
 pub(super) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
 
-/// Applies the body's configuration to the object that the request names; makes it where there is none, which no
-/// subresource does.
+/// Applies the body's configuration to the object that the request names. It creates a missing object, except through a subresource.
 ///
 /// # Errors
-/// 409 where others own what it would change, and as for an update.
+///
+/// Returns 409 if other managers own fields that it would change, and the errors of an update.
 pub(super) async fn apply_object(
     core: &Core,
     cx: &Context,
@@ -102,7 +102,8 @@ pub(super) async fn apply_object(
     Ok(outcome)
 }
 
-/// A configuration with a uid is meant for an object that has been deleted, and must not bring it back.
+/// Rejects a configuration that has a uid when no object exists. Such a configuration is meant for a deleted object, and must not recreate
+/// it.
 fn check_no_uid(resource: &Resource, object: &Value) -> Result<(), Status> {
     let (kind, uid) = (&resource.kind, object.uid());
     if uid.is_empty() {

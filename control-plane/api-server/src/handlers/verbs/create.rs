@@ -16,7 +16,7 @@ use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::{Resource, prepare};
 use crate::storage::scope::ReadRevision;
 
-/// Names that are made before giving up on a `generateName`.
+/// The maximum number of names that are tried for a `generateName`.
 const GENERATED_NAMES_LIMIT: usize = 8;
 
 pub(super) async fn run(
@@ -33,10 +33,11 @@ pub(super) async fn run(
     render::object(cx, resource, StatusCode::CREATED, created)
 }
 
-/// Creates a decoded object of the served version; returns the bytes of the stored one.
+/// Creates a decoded object of the served version, and returns the stored object's bytes.
 ///
 /// # Errors
-/// What admission or validation refuses, 409 where the name is taken.
+///
+/// Returns the rejections of admission and validation, and 409 if the name is taken.
 pub(super) async fn create_object(
     core: &Core,
     cx: &Context,
@@ -58,7 +59,7 @@ pub(super) async fn create_object(
     admit(core, cx, resource, attributes, object, Unparsed::default()).await
 }
 
-/// The same for the result of a server-side apply, which has its owners already.
+/// Creates the object that results from a server-side apply, which already has its `managedFields`.
 pub(super) async fn create_applied(
     core: &Core,
     cx: &Context,
@@ -97,7 +98,7 @@ async fn admit(
     insert(core, cx, resource, attributes, object, base, unparsed).await
 }
 
-/// New objects have no version. Upstream's store says so last: whatever else is wrong is reported first.
+/// Rejects a new object that has a resourceVersion. Upstream's store checks this last, so any other error is reported first.
 fn require_no_version(object: &mut Value) -> Result<(), Status> {
     if !object.resource_version().is_empty() {
         let why = "resourceVersion should not be set on objects to be created";
@@ -107,7 +108,7 @@ fn require_no_version(object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// What a name is to be made from, if it is not given.
+/// Returns the object's `generateName` prefix, if it has no name.
 fn generated_base(object: &Value) -> Option<String> {
     let base = object.text(&["metadata", "generateName"]);
     (object.name().is_empty() && !base.is_empty()).then(|| base.to_owned())
@@ -187,7 +188,7 @@ async fn insert(
     ))
 }
 
-/// The object to be stored: admission's own, unless it was shown another form.
+/// Returns the object to store: the one in the admission attributes, unless admission was shown a converted copy.
 fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) -> &'a mut Value {
     match stored {
         Some(object) => object,
@@ -195,7 +196,7 @@ fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) ->
     }
 }
 
-/// What a create would have answered.
+/// Returns the result that a create would have had, for a dry run.
 async fn tried(
     core: &Core,
     resource: &Resource,

@@ -12,10 +12,11 @@ use crate::endpoints::Context;
 use crate::handlers::Core;
 use crate::registry::Resource;
 
-/// Runs `update`, or `create` if the object is missing. If another client creates it meanwhile, that one is updated.
+/// Runs `update`, or `create` if the object is missing. If another client creates the object meanwhile, it is updated instead.
 ///
 /// # Errors
-/// Those of either, and 403 for a caller who may not `create`.
+///
+/// Returns the errors of `update` or `create`, and 403 if the caller lacks the permission `create`.
 pub(super) async fn run<U, C>(
     core: &Core,
     cx: &Context,

@@ -13,7 +13,7 @@ use crate::endpoints::{Context, Response};
 use crate::handlers::Core;
 use crate::registry::Resource;
 
-/// Times that a request is run because its CRD keeps changing.
+/// The maximum number of times that a request is run while its CRD keeps changing.
 const ATTEMPTS_LIMIT: usize = 5;
 
 pub(super) async fn run(
@@ -37,7 +37,7 @@ pub(super) async fn run(
     run_on(core, cx, &resource, RequestBody::Ready(body)).await
 }
 
-/// Whether a response with this status code came from a CRD that another one had replaced.
+/// Returns whether a response with this status code was computed under a CRD that had already been replaced.
 async fn is_outdated(
     core: &Core,
     cx: &Context,

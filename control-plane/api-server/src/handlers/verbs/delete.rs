@@ -22,7 +22,7 @@ use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
 use crate::storage::scope::ReadRevision;
 
-/// Times that a delete is tried again because the object changed meanwhile.
+/// The maximum number of attempts of a delete when the object changes concurrently.
 const ATTEMPTS_LIMIT: usize = 64;
 
 const OPTIONS: Expected<'static> = Expected {
@@ -30,11 +30,11 @@ const OPTIONS: Expected<'static> = Expected {
     kind: "DeleteOptions",
 };
 
-/// What a delete did.
+/// The result of a delete.
 pub(crate) struct Deleted {
-    /// The object's last or marked state.
+    /// The object's last state if it was removed, and otherwise its state as marked for deletion.
     pub json: Bytes,
-    /// Whether it is gone.
+    /// Whether the object was removed, and not just marked for deletion.
     pub removed: bool,
     pub uid: String,
 }
@@ -73,13 +73,14 @@ pub(super) async fn options(cx: &Context, body: RequestBody) -> Result<DeleteOpt
     crate::endpoints::options::delete_options(Some(&value), &cx.query)
 }
 
-/// Looks at an object before it is deleted; an error keeps it.
+/// A check of an object before it is deleted. An error prevents the deletion.
 pub(crate) type Check<'a> = &'a (dyn Fn(&Value) -> Result<(), Status> + Send + Sync);
 
 /// Deletes the object `name` in the request's namespace.
 ///
 /// # Errors
-/// 404, 409 where a precondition does not hold, and what admission or `check` refuses.
+///
+/// Returns 404 if it does not exist, 409 if a precondition fails, and the rejections of admission and `check`.
 pub(crate) async fn delete_object(
     core: &Core,
     cx: &Context,
@@ -91,7 +92,7 @@ pub(crate) async fn delete_object(
     delete_listed(core, cx, resource, name, None, options, check).await
 }
 
-/// The same for an object that may have been read already.
+/// Deletes the object `name`, which the caller may already have read and passes as `listed`.
 pub(super) async fn delete_listed(
     core: &Core,
     cx: &Context,

@@ -1,5 +1,5 @@
-//! What a delete does to an object: at once, after a grace period, or once its finalizers are gone. Pure decisions, and
-//! the last step.
+//! Decides whether a delete removes an object at once, after a grace period, or once its finalizers are gone. The decisions are pure; the
+//! module also carries out the final step.
 
 use std::sync::Arc;
 
@@ -22,15 +22,16 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 /// What to do with an object that is to be deleted.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
-    /// Remove it.
+    /// Remove the object from the store now.
     Remove,
-    /// Store this form of it; whoever its finalizers or its grace period wait for does the rest.
+    /// Store this object, which is marked for deletion. The components that its finalizers or its grace period wait for complete the
+    /// deletion.
     Mark(Value),
-    /// Nothing: it is being deleted already.
+    /// Do nothing, because the object is already being deleted.
     Nothing,
 }
 
-/// Decides. `now` is the time of the request.
+/// Decides what a delete does to the object. `now` is the time of the request.
 pub(super) fn decide(
     resource: &Resource,
     object: &Value,
@@ -68,9 +69,9 @@ pub(super) fn decide(
 }
 
 enum Grace {
-    /// The kind has no grace period, or it is over.
+    /// The kind has no grace period, or the grace period is over.
     None,
-    /// It runs already and is not shortened.
+    /// The grace period is already running, and this delete does not shorten it.
     Pending,
     Seconds(i64),
 }
@@ -152,7 +153,7 @@ fn mark(object: &mut Value, now: Timestamp) {
     object.set(&["metadata", "deletionGracePeriodSeconds"], 0);
 }
 
-/// The finalizers that the object should have, by what becomes of its dependents.
+/// Returns the finalizers that the object should have under the delete's propagation policy.
 fn finalizers(resource: &Resource, object: &Value, options: &DeleteOptions) -> Vec<String> {
     let own = |wanted: &str| object.finalizers().any(|f| f == wanted);
     let mut kept: Vec<String> = object
@@ -198,7 +199,7 @@ fn is_namespace(resource: &Resource) -> bool {
     resource.is("", "namespaces")
 }
 
-/// A namespace first goes through Terminating; it is removed when its content and its finalizers are gone.
+/// Decides the step for deleting a namespace. It becomes Terminating first, and is removed once its content and its finalizers are gone.
 fn namespace_step(mut namespace: Value, now: Timestamp) -> Step {
     let waits = !namespace.list(&["spec", "finalizers"]).is_empty();
     let was = namespace.is_being_deleted();
@@ -216,7 +217,7 @@ fn namespace_step(mut namespace: Value, now: Timestamp) -> Step {
     Step::Nothing
 }
 
-/// Whether a change took the last thing away that a deleted object waited for.
+/// Returns whether an update has removed the last thing that a terminating object was waiting for.
 pub(super) fn is_finished(resource: &Resource, object: &Value, old: &Value) -> bool {
     if !old.is_being_deleted() || object.finalizers().next().is_some() {
         return false;
@@ -231,7 +232,7 @@ pub(super) fn is_finished(resource: &Resource, object: &Value, old: &Value) -> b
         == 0
 }
 
-/// Removes an object that waits for nothing any more.
+/// Removes a terminating object whose finalizers and grace period no longer hold it back.
 pub(super) async fn finish(
     core: &Core,
     cx: &Context,
@@ -247,7 +248,7 @@ pub(super) async fn finish(
     write::delete(core, cx, resource, current, extra_ops).await
 }
 
-/// Carries a step out.
+/// Carries out the step that was decided for a delete.
 pub(super) async fn carry_out(
     core: &Core,
     cx: &Context,
@@ -283,7 +284,7 @@ pub(super) async fn carry_out(
     }
 }
 
-/// The `Status` for a delete which left nothing behind.
+/// Builds the success `Status` for a delete that has removed the object.
 pub(super) fn gone(resource: &Resource, name: &str, uid: &str) -> Value {
     let kind = &resource.kind;
     let mut status = json!({

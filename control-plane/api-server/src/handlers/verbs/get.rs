@@ -26,10 +26,11 @@ pub(super) async fn run(
     render::cached(cx, resource, &object)
 }
 
-/// The object that a request names, no older than any write that was acknowledged before.
+/// Returns the object that a request names, at least as new as every write that was acknowledged before.
 ///
 /// # Errors
-/// 404 where there is none.
+///
+/// Returns 404 if the object does not exist.
 pub(crate) async fn latest(
     core: &Core,
     cx: &Context,

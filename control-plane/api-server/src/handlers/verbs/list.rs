@@ -79,7 +79,7 @@ fn meta(selected: &Selected, scope: &Scope) -> ListMeta {
     meta
 }
 
-/// What the scope's moment asks for.
+/// Selects a page of objects at the revision that the scope requests.
 async fn at(
     core: &Core,
     resource: &Resource,
@@ -102,7 +102,7 @@ async fn at(
     Ok(page.filter(all.objects, scope, all.revision))
 }
 
-/// From the cache of this version, or else from `source`, that of the stored objects.
+/// Selects a page of objects from the cache of this version, or else from `source`, the cache of the stored objects.
 async fn select(
     core: &Core,
     resource: &Resource,

@@ -18,17 +18,17 @@ struct Wire {
     start: String,
 }
 
-/// Where a list goes on.
+/// The position at which a paginated list continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ContinueToken {
-    /// None for a list whose revision was forgotten: it goes on with the newest state.
+    /// The revision of the list, or `None` if that revision has expired and the list continues with the latest state.
     pub revision: Option<u64>,
     /// The first key that may follow, relative to the list's scope.
     pub start: String,
 }
 
 impl ContinueToken {
-    /// The token behind `last`, a key relative to the list's scope.
+    /// Returns the token that continues after `last`, a key relative to the list's scope.
     pub fn after(revision: u64, last: &str) -> Self {
         Self {
             revision: Some(revision),
@@ -36,7 +36,7 @@ impl ContinueToken {
         }
     }
 
-    /// The same position in the newest state.
+    /// Returns a token for the same position in the latest state.
     pub fn without_revision(self) -> Self {
         Self {
             revision: None,
@@ -56,8 +56,11 @@ impl ContinueToken {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wire).expect("plain fields"))
     }
 
+    /// Decodes a `continue` token.
+    ///
     /// # Errors
-    /// 400 for what no server gave.
+    ///
+    /// Returns 400 for a token that no server can have issued.
     pub fn decode(text: &str) -> Result<Self, Status> {
         let invalid = |why: &str| {
             Status::bad_request(format!(
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_travel() {
+    fn continue_tokens_round_trip_and_invalid_ones_are_rejected() {
         let token = ContinueToken::after(7, "default/a..b");
         for token in [token.clone(), token.without_revision()] {
             assert_eq!(

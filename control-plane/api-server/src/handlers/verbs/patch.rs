@@ -21,7 +21,7 @@ use crate::endpoints::{Context, Response, decoding, render};
 use crate::handlers::Core;
 use crate::registry::{Resource, prepare};
 
-/// What is understood, as a rejection lists it.
+/// The supported patch media types, as an error message lists them.
 const MEDIA_TYPES: [&str; 4] = [
     "application/json-patch+json",
     "application/merge-patch+json",
@@ -29,7 +29,7 @@ const MEDIA_TYPES: [&str; 4] = [
     apply::MEDIA_TYPE,
 ];
 
-/// The same for custom resources.
+/// The supported patch media types for custom resources, which have no strategic merge patch.
 const WITHOUT_STRATEGIC: [&str; 3] = [
     "application/json-patch+json",
     "application/merge-patch+json",
@@ -61,7 +61,8 @@ pub(super) async fn run(
 /// Patches the object that the request names.
 ///
 /// # Errors
-/// As for an update, and for patches that cannot be understood or applied.
+///
+/// Returns the errors of an update, and fails if the patch cannot be parsed or applied.
 pub(crate) async fn patch_object(
     core: &Core,
     cx: &Context,
@@ -117,8 +118,11 @@ pub(crate) async fn patch_object(
 }
 
 impl Patch {
+    /// Parses a patch according to its content type.
+    ///
     /// # Errors
-    /// 415 for other media types, 400 for what does not parse.
+    ///
+    /// Returns 415 for an unsupported media type, and 400 for a body that does not parse.
     pub fn parse(content_type: &str, body: &[u8]) -> Result<(Self, Vec<StrictError>), Status> {
         match content_type {
             "application/json-patch+json" => Ok((Self::Json(JsonPatch::parse(body)?), Vec::new())),
@@ -155,7 +159,7 @@ impl Patch {
             || matches!(path, UpdatePath::Status) && patch.field(&["spec"]).is_some()
     }
 
-    /// The error for a patch that leads to an object that is none: it shows the patch, or what it leads to.
+    /// Builds the error for a patch whose result is not a valid object. The message shows the patch, or its result.
     fn refuse(&self, resource: &Resource, current: &Value, why: &str) -> Status {
         let shown = match self {
             Self::Strategic(patch) => go_text(patch),

@@ -1,4 +1,4 @@
-//! What the verbs let users with few permissions do.
+//! Tests what the verbs allow users with few permissions to do.
 
 use api_client::Verb;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn pod() -> Value {
 }
 
 #[tokio::test]
-async fn who_may_update_or_patch_may_not_create_by_it() {
+async fn update_or_patch_permission_does_not_allow_creating_an_object() {
     let cluster = Cluster::start().await;
     let rbac = "rbac.authorization.k8s.io";
     let put = [
@@ -71,7 +71,7 @@ async fn who_may_update_or_patch_may_not_create_by_it() {
 }
 
 #[tokio::test]
-async fn no_subresource_creates() {
+async fn no_subresource_creates_a_missing_object() {
     let cluster = Cluster::start().await;
     let kinds = api_machinery::KindTable::builtin();
     let mut tried = 0;
@@ -130,7 +130,7 @@ async fn no_subresource_creates() {
 }
 
 #[tokio::test]
-async fn a_delete_returns_what_upstreams_does() {
+async fn delete_returns_the_object_or_a_status_as_upstream_does() {
     let cluster = Cluster::start().await;
     let class = object(
         "StorageClass",

@@ -1,4 +1,5 @@
-//! update: replaces an object if it is still as the client knew it; also the shared course of every change to one.
+//! update: replaces an object if it is unchanged since the client read it. This module also has the code path that all changes to an object
+//! share.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/update.go`.
 
@@ -22,37 +23,37 @@ use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
 use crate::storage::cache::CachedObject;
 
-/// Times that a change without a resourceVersion of its own is made again because others came first.
+/// The maximum number of attempts of a change without a resourceVersion when it conflicts with concurrent writes.
 pub(super) const ATTEMPTS_LIMIT: usize = allocation::PLANS_LIMIT;
 
 /// Which part of an object a change may touch.
 #[derive(Clone, Copy)]
 pub(crate) enum UpdatePath {
-    /// All but status, where that is a subresource.
+    /// The whole object, except its status if that is a subresource.
     Main,
-    /// As main, by a body that holds a part of it (`scale`).
+    /// The same fields as `Main`, changed through a body that holds only a part of the object (`scale`).
     Body(&'static Body),
     Status,
-    /// What a subresource with rules of its own lets change.
+    /// The fields that a subresource with its own update rules allows to change.
     Part(&'static SubresourceUpdate),
-    /// All of a pod, by the server itself: what asked for it was admitted as what it is (a binding, an eviction).
+    /// Any field of a pod, changed by the server itself for a request that admission has already checked as such (a binding, an eviction).
     Admitted,
 }
 
-/// A subresource's body that stands for a part of its object. Admission sees it in place of the object.
+/// A subresource's body that represents a part of its object. Admission sees this body in place of the object.
 pub(crate) struct Body {
     pub of: fn(&Resource, &Value) -> Result<Value, Status>,
-    /// The object with what a body says.
+    /// Returns the object with the values of a subresource's body applied.
     pub set: fn(&Resource, &Value, &Value) -> Result<Value, Status>,
 }
 
 impl UpdatePath {
-    /// What the server changes by itself has none.
+    /// Returns whether changes on this path have a field manager. The server's own changes have none.
     fn has_owner(self) -> bool {
         !matches!(self, Self::Admitted)
     }
 
-    /// The object that a client sent, without what this path drops of it anyway: nobody comes to own that.
+    /// Removes from a client's object the changes that this path discards, so that no field manager comes to own them.
     pub fn narrowed(self, object: Value, current: &Value) -> Value {
         let Self::Part(part) = self else {
             return object;
@@ -67,15 +68,15 @@ impl UpdatePath {
 type Make<'a> = &'a (dyn Fn(&Value) -> Result<Value, Status> + Send + Sync);
 type Merge<'a> = &'a (dyn Fn(&Value, &Conversions) -> Result<Value, Status> + Send + Sync);
 
-/// Makes the new object from the current one, both in the served version. Called again when others came first, and when
+/// A function that computes the new object from the current one, both in the served version. It is called again after a conflict, and when
 /// conversions have arrived.
 #[derive(Clone, Copy)]
 pub(crate) enum Change<'a> {
-    /// Its result does not depend on the parts that stay [`Unparsed`].
+    /// A change whose result does not depend on the parts that stay [`Unparsed`].
     Update(Make<'a>),
-    /// It may read them, or edit a part of them.
+    /// A change that may read or partly edit the parts that could otherwise stay unparsed.
     Edit(Make<'a>),
-    /// It brings `managedFields` up to date itself.
+    /// A server-side apply, which updates `managedFields` itself.
     Apply(Merge<'a>),
 }
 
@@ -89,10 +90,11 @@ pub(super) async fn run(
     render::object(cx, resource, status, json)
 }
 
-/// Replaces the object that the request names, or a part of it. Some kinds are created that way.
+/// Replaces the object that the request names, or a part of it. Some kinds can also be created this way.
 ///
 /// # Errors
-/// As for [`update_object`], and for a body that is no such object.
+///
+/// Returns the errors of [`update_object`], and fails if the body is not an object of the kind.
 pub(crate) async fn replace_object(
     core: &Core,
     cx: &Context,
@@ -127,11 +129,12 @@ pub(crate) async fn replace_object(
     super::create_on_update::run(core, cx, resource, update, create).await
 }
 
-/// Changes an object; returns the bytes of the stored one.
+/// Changes an object, and returns the stored object's bytes.
 ///
 /// # Errors
-/// 404, 409 where the new object names a resourceVersion or uid that is not the current one, and what admission or
-/// validation refuses.
+///
+/// Returns 404 if the object does not exist, 409 if the new object names a resourceVersion or uid other than the current one, and the
+/// rejections of admission and validation.
 pub(crate) async fn update_object(
     core: &Core,
     cx: &Context,
@@ -181,7 +184,7 @@ pub(crate) async fn update_object(
     ))
 }
 
-/// What a request makes of an object, before admission and validation.
+/// The object as a request has changed it, before admission and validation.
 struct Draft<'a> {
     old: Arc<Value>,
     served_old: Arc<Value>,
@@ -192,7 +195,8 @@ struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// With unread parts as text. `None` also after an error, whose message may show the whole object.
+    /// Builds the draft while keeping unread parts as text. Returns `None` if that is not possible, and also after an error, whose message
+    /// may need the whole object.
     fn unparsed(
         cx: &Context,
         resource: &Resource,
@@ -327,7 +331,8 @@ async fn attempt_update(
     .await
 }
 
-/// An apply whose only change the defaults have undone, as in an atomic struct, is no write.
+/// Keeps the old `managedFields` timestamps if nothing else has changed, so that an apply whose only change the defaults have undone, as in
+/// an atomic struct, causes no write.
 ///
 /// Upstream: `IgnoreManagedFieldsTimestampsTransformer`.
 fn keep_timestamps(object: &mut Value, old: &Value) {
@@ -355,7 +360,7 @@ fn keep_timestamps(object: &mut Value, old: &Value) {
     }
 }
 
-/// The object as it will be stored, from the one that was asked for: changed and allowed by admission, prepared and checked.
+/// Runs admission, preparation and validation on the requested object, and returns the object to store.
 async fn validated(
     core: &Core,
     cx: &Context,
@@ -421,7 +426,7 @@ fn prepared(
     }
 }
 
-/// An object of this version as it is stored.
+/// Converts an object from the served version to the stored version.
 fn stored(resource: &Resource, mut object: Value) -> Value {
     if let Some(conversion) = resource.before_rules() {
         conversion.to_stored(&mut object);
@@ -430,7 +435,7 @@ fn stored(resource: &Resource, mut object: Value) -> Value {
     object
 }
 
-/// A stored object as clients of this version see it.
+/// Converts a stored object to the served version.
 pub(super) fn served(resource: &Resource, stored: &Arc<Value>) -> Arc<Value> {
     let Some(conversion) = resource.before_rules() else {
         return stored.clone();
@@ -440,13 +445,13 @@ pub(super) fn served(resource: &Resource, stored: &Arc<Value>) -> Arc<Value> {
     Arc::new(served)
 }
 
-/// What a write would have answered: the object at the revision it has.
+/// Returns the response of a dry-run write: the new object with its current revision.
 pub(super) fn write_dry(value: &[u8], revision: u64) -> Result<Bytes, Status> {
     crate::storage::cache::with_resource_version(value, revision)
         .ok_or_else(|| Status::internal_error("the object has no metadata"))
 }
 
-/// The uid of a written object is a precondition. `current` is empty if there is no object.
+/// Checks the uid of a written object as a precondition. `current` is empty if no object exists.
 fn check_uid(resource: &Resource, object: &Value, current: &str) -> Result<(), Status> {
     let (kind, name) = (&resource.kind, object.name());
     match object.uid() {
@@ -462,7 +467,8 @@ fn check_uid(resource: &Resource, object: &Value, current: &str) -> Result<(), S
     }
 }
 
-/// A stale resourceVersion or another uid is a conflict; none at all means whatever is there, where the kind allows it.
+/// Rejects a stale resourceVersion or a different uid as a conflict. Without a resourceVersion the update is unconditional, if the kind
+/// allows that.
 fn check_versions(resource: &Resource, object: &mut Value, old: &Value) -> Result<(), Status> {
     let name = old.name().to_owned();
     check_uid(resource, object, old.uid())?;

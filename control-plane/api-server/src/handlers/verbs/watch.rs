@@ -1,4 +1,4 @@
-//! watch: where it starts. What it then sends is `watch_body`.
+//! watch: determines where a watch starts. The module `watch_body` produces its events.
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/watch.go`.
 
@@ -22,9 +22,9 @@ use crate::storage::cache::ResumeError;
 use crate::storage::errors::from_store;
 use crate::storage::scope::ReadRevision;
 
-/// How long a watch without `timeoutSeconds` lasts at least; at most twice that, so that not all end together.
+/// The minimum duration of a watch without `timeoutSeconds`. It lasts up to twice as long, so that not all watches end together.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
-/// A longer `timeoutSeconds` is cut to this, which the clock can always add.
+/// The upper limit of `timeoutSeconds`, which is small enough not to overflow the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) async fn run(
@@ -85,7 +85,7 @@ pub(super) async fn run(
     response(cx, channel, Box::pin(events)).await
 }
 
-/// Events as the client reads them: as a body of a type, or as messages of a WebSocket.
+/// Builds the response that delivers the events, either as a body of the given content type or as WebSocket messages.
 async fn response(
     cx: &Context,
     (content_type, messages): (HeaderValue, Messages),

@@ -1,5 +1,5 @@
-//! What a watch sends: one line of JSON or one frame of protobuf per change, made once per change and shared by all who watch
-//! the same.
+//! The body of a watch: one JSON line or one protobuf frame per change. Each is encoded once, and shared by all watchers that request the
+//! same form.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::storage::errors::from_store;
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A last bookmark is sent this long before the watch ends.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
-/// Lines are joined into pieces of about this many bytes where several wait.
+/// The approximate size of the chunks into which several waiting events are joined.
 const CHUNK_BYTES: usize = 32 << 10;
 const PROTOBUF_EVENTS: HeaderValue = HeaderValue::from_static(FORMATS[1]);
 const FORMATS: [&str; 2] = [
@@ -37,18 +37,21 @@ const FORMATS: [&str; 2] = [
     "application/vnd.kubernetes.protobuf;stream=watch",
 ];
 
-/// In which form the objects are sent.
+/// The version and format in which a watch sends its objects.
 pub(crate) struct WatchForm {
     resource: Arc<Resource>,
     accepted: Accepted,
     include_object: String,
-    /// Stands for the form among the renditions that an event keeps.
+    /// The key of this form among the encodings that an event caches.
     id: u64,
 }
 
 impl WatchForm {
+    /// Determines the form of a watch from its request.
+    ///
     /// # Errors
-    /// 404 for an unknown resource, 406 for YAML, which has no form for streams.
+    ///
+    /// Returns 404 for an unknown resource, and 406 for YAML, which has no streaming form.
     pub fn new(core: &Core, cx: &Context, info: &RequestInfo) -> Result<Self, Status> {
         use std::hash::{Hash, Hasher};
         if cx.accepted.format == Format::Yaml {
@@ -73,7 +76,7 @@ impl WatchForm {
         })
     }
 
-    /// What the response says of itself.
+    /// Returns the `Content-Type` of the watch response.
     pub fn content_type(&self) -> HeaderValue {
         match self.accepted.format {
             Format::Protobuf => PROTOBUF_EVENTS,
@@ -93,12 +96,12 @@ impl WatchForm {
         self.accepted.is_plain() && self.resource.conversion.is_none()
     }
 
-    /// Whether the objects' own protobuf forms are sent.
+    /// Returns whether the watch sends the objects' cached protobuf encodings.
     fn is_stored_protobuf(&self) -> bool {
         self.accepted.format == Format::Protobuf && self.resource.conversion.is_none()
     }
 
-    /// An event about an object of the cache as it is.
+    /// Encodes a watch event for a cached object.
     fn stored(&self, event_type: EventType, object: &CachedObject, first: bool) -> Bytes {
         if self.is_stored_protobuf() {
             self.protobuf(event_type, &object.protobuf())
@@ -149,7 +152,7 @@ impl WatchForm {
         ))
     }
 
-    /// What is sent in place of an event, where there is none.
+    /// Encodes a status as a watch event of type `ERROR`.
     pub fn error(&self, status: &Status) -> Bytes {
         let status = serde_json::from_slice(&status.to_json()).unwrap_or_default();
         self.written("ERROR", &status)
@@ -211,7 +214,7 @@ impl WatchForm {
     }
 }
 
-/// The stream of lines.
+/// The stream of a watch's encoded events.
 pub(super) struct WatchBody {
     caches: Arc<Caches>,
     watch: Watch,
@@ -223,7 +226,7 @@ pub(super) struct WatchBody {
     marks_initial_events: bool,
     deadline: Instant,
     timer: Pin<Box<Sleep>>,
-    /// The server is stopping.
+    /// A future that completes when the server is stopping.
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
@@ -272,7 +275,7 @@ impl WatchBody {
         self.timer.as_mut().reset(at);
     }
 
-    /// Lines that are there, up to a piece's size.
+    /// Returns the events that are ready to send, up to the size of one chunk.
     fn ready(&mut self) -> Option<Bytes> {
         let mut single: Option<Bytes> = None;
         let mut joined = BytesMut::new();
@@ -309,7 +312,8 @@ impl WatchBody {
         }
     }
 
-    /// A bookmark, where nothing waits that it would skip.
+    /// Handles the watch's timer: it ends the watch at its deadline, and otherwise returns pending events, or a bookmark if that would skip
+    /// no event.
     fn due(&mut self) -> Option<Bytes> {
         if Instant::now() >= self.deadline {
             self.ended = true;

@@ -1,4 +1,4 @@
-//! The documents: the request, which responses are accepted, and the client's error for a denial.
+//! Tests of the AdmissionReview: the request, which responses are accepted, and the client's error for a denial.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ fn check(version: ReviewVersion, mutating: bool, response: Value, expect: Result
 }
 
 #[test]
-fn responses_are_checked() {
+fn invalid_admission_review_responses_are_rejected() {
     use ReviewVersion::{V1, V1Beta1};
     let patch = STANDARD.encode("[]");
     check(V1, false, json!({"uid": "u", "allowed": true}), Ok(true));
@@ -117,7 +117,7 @@ fn responses_are_checked() {
 }
 
 #[test]
-fn a_patch_comes_in_base64_or_in_numbers() {
+fn patch_is_accepted_as_base64_or_as_an_array_of_bytes() {
     for patch in [json!(STANDARD.encode("[]")), json!(b"[]")] {
         let body = json!({
             "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",

@@ -13,7 +13,7 @@ use crate::endpoints::Context;
 use crate::registry::Resource;
 use crate::storage::store::Revision;
 
-/// So many applies are remembered at least. They need at most 3 MB.
+/// The minimum number of no-op applies that the cache remembers. They need at most 3 MB.
 const APPLIES_LIMIT: usize = 14_000;
 
 /// A hash of all that a merge depends on, apart from the stored object.
@@ -48,7 +48,7 @@ impl RequestHash {
     }
 }
 
-/// For each request, the revision of the object that its merge left as it was.
+/// A cache of no-op applies. For each request hash, it holds the revision of the object that the merge left unchanged.
 pub(crate) struct UnchangedApplies(Mutex<Lru<RequestHash, Revision>>);
 
 impl Default for UnchangedApplies {
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::testing::cluster::{APPLY, Cluster, JSON, MERGE, Outcome};
 
-    /// Without what depends on the clock or on the server.
+    /// Reduces an apply's outcome to the parts that depend neither on the clock nor on the server.
     fn comparable(outcome: Outcome) -> Result<(Value, Vec<Value>), u16> {
         let object = outcome.map_err(|(code, _)| code)?;
         let mut managers = object.list(&["metadata", "managedFields"]).to_vec();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn remembered_applies_of_a_config_map_end_like_merged_ones() {
+    async fn cached_no_op_applies_of_a_config_map_give_the_same_result_as_merging() {
         let map = |data| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
         let data = [
             json!({"a": "1"}),
@@ -113,9 +113,9 @@ mod tests {
         compare_random_writes("/api/v1/namespaces/default/configmaps/m", &data.map(map)).await;
     }
 
-    /// It has defaults, lists with keys, and quantities that the server respells.
+    /// A Deployment has defaults, keyed lists, and quantities that the server normalizes.
     #[tokio::test]
-    async fn remembered_applies_of_a_deployment_end_like_merged_ones() {
+    async fn cached_no_op_applies_of_a_deployment_give_the_same_result_as_merging() {
         let deployment = |container| {
             json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {
                 "selector": {"matchLabels": {"a": "b"}},
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_remembered_apply_is_merged_again_under_a_new_schema() {
+    async fn cached_no_op_apply_is_merged_again_after_a_schema_change() {
         const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
         const THINGS: &str = "/apis/example.com/v1/things";
         let crd = |size: &str| {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn admission_still_rejects_a_remembered_apply() {
+    async fn admission_can_still_reject_a_cached_no_op_apply() {
         const ROLE: &str =
             "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r?fieldManager=m";
         let cluster = Cluster::start().await;
