@@ -31,6 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections to one server that are kept while nobody needs them, and for how long.
 const IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The most headers in a response. Go limits only their size.
+pub const MAX_HEADERS: usize = 1000;
 /// A silent HTTP/2 connection is probed this often,
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// and is given up when a probe stays unanswered for this long.
@@ -96,7 +98,7 @@ impl Connector {
         Self { proxy, ..self }
     }
 
-    /// An HTTP client that keeps its connections.
+    /// An HTTP client that keeps its connections, and accepts the sloppy headers that Go's client accepts.
     pub fn client<B>(self) -> Client<Self, B>
     where
         B: Body + Send,
@@ -107,6 +109,10 @@ impl Connector {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS)
+            .http1_allow_obsolete_multiline_headers_in_responses(true)
+            .http1_allow_spaces_after_header_name_in_responses(true)
+            .http1_ignore_invalid_headers_in_responses(true)
+            .http1_max_headers(MAX_HEADERS)
             .http2_keep_alive_interval(PING_INTERVAL)
             .http2_keep_alive_timeout(PING_TIMEOUT)
             .build(self)

@@ -36,7 +36,7 @@ use error::{DialFailure, TunnelError};
 use tunnels::Tunnels;
 
 pub use address::AllowedAddress;
-pub use client::{Connector, Location, cause};
+pub use client::{Connector, Location, MAX_HEADERS, cause};
 pub use error::DialError;
 pub use isolation::Isolation;
 pub use proxy::ProxySettings;

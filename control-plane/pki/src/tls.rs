@@ -10,10 +10,10 @@ use rustls::client::ResolvesClientCert;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
-use tls_verify::{ReloadableCaVerifier, RequestClientCert};
+use rustls::{ClientConfig, DistinguishedName, ServerConfig, SignatureScheme};
+use tls_verify::{ReloadableCaVerifier, RequestClientCert, RequireClientCert, TrustedCas};
 
 use super::{KeyPairPem, PkiError};
 
@@ -96,14 +96,10 @@ pub(super) fn mutual_server_config(
     ca: &CertificateDer<'_>,
 ) -> Result<Arc<ServerConfig>, PkiError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add(ca.clone().into_owned())?;
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let verifier = verifier.map_err(|e| PkiError::Tls(rustls::Error::General(e.to_string())))?;
+    let verifier = RequireClientCert::new(TrustedCas::new([ca.clone()]).at_any_time());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(Arc::new(serving.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use dialer::{ProxySettings, Trust, client_tls};
+use dialer::{MAX_HEADERS, ProxySettings, Trust, client_tls};
 use reqwest::{Client, ClientBuilder, Proxy, RequestBuilder};
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
@@ -56,6 +56,11 @@ pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder 
     Client::builder()
         .tls_backend_preconfigured(tls)
         .pool_max_idle_per_host(IDLE_CONNECTIONS)
+        // As Go's client, it accepts sloppy headers.
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
+        .http1_max_headers(MAX_HEADERS)
         .user_agent("kube-apiserver")
         .proxy(proxy.unwrap_or(by_variables))
 }

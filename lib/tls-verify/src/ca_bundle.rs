@@ -58,11 +58,21 @@ impl CaVerifier {
                 CaBundleError::NoCertificate,
             )
         };
-        if cas.is_empty() {
-            return Err(if_empty);
-        }
+        Self::of(cas).ok_or(if_empty)
+    }
+
+    /// For the cluster's own CAs, which are trusted [at any time](TrustedCas::at_any_time).
+    ///
+    /// # Errors
+    /// If there is no usable CA certificate.
+    pub fn of_cluster(cas: &[CertificateDer<'_>]) -> Result<Self, CaBundleError> {
+        let cas = TrustedCas::new(cas.iter().cloned()).at_any_time();
+        Self::of(Arc::new(cas)).ok_or(CaBundleError::NoCertificate)
+    }
+
+    fn of(cas: Arc<TrustedCas>) -> Option<Self> {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
-        Ok(Self { cas, algorithms })
+        (!cas.is_empty()).then_some(Self { cas, algorithms })
     }
 }
 

@@ -7,7 +7,7 @@ use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error, RootCertStore};
+use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate, X509Version};
 
 use crate::normalized::{
@@ -91,6 +91,15 @@ impl TrustedCas {
         self.cas.is_empty()
     }
 
+    /// The names by which a handshake tells clients which certificate to send.
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        Vec::from_iter(self.cas.iter().map(|ca| ca.subject.clone().into()))
+    }
+
+    fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.cas.iter().any(|ca| ca.der == *certificate)
+    }
+
     /// Verifies everything but the leaf's names. A leaf that is itself trusted needs no issuer.
     ///
     /// # Errors
@@ -103,7 +112,7 @@ impl TrustedCas {
         now: UnixTime,
     ) -> Result<(), Error> {
         let parsed = parse(leaf)?;
-        if self.cas.iter().any(|ca| ca.der == *leaf) {
+        if self.contains(leaf) {
             return Ok(check_trusted(&parsed, usage, Some(now))?);
         }
         check_usage(&parsed, usage)?;
@@ -113,7 +122,8 @@ impl TrustedCas {
             &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES, BASIC_CONSTRAINTS],
         );
         let mut chain = vec![copy.ok_or(CertificateError::BadEncoding)?];
-        for der in intermediates {
+        // A trusted CA that the peer sends along is no step of the path, and must not count against a path length.
+        for der in intermediates.iter().filter(|der| !self.contains(der)) {
             if let Ok(parsed) = parse(der)
                 && may_sign(&parsed)
                 && check_usage(&parsed, usage).is_ok()
@@ -125,11 +135,15 @@ impl TrustedCas {
                 ));
             }
         }
-        let mut outcome = Err(CertificateError::UnknownIssuer.into());
+        let mut reason = Error::from(CertificateError::UnknownIssuer);
         for ca in self.cas.iter().filter(|ca| issuers.contains(&ca.subject)) {
-            outcome = outcome.or_else(|_| self.verify_under(ca, &chain, usage, now));
+            match self.verify_under(ca, &chain, usage, now) {
+                Ok(()) => return Ok(()),
+                Err(error) if is_of_another_ca(&reason) => reason = error,
+                Err(_) => {}
+            }
         }
-        outcome
+        Err(reason)
     }
 
     fn verify_under(
@@ -177,6 +191,15 @@ impl TrustedCas {
             self.checks_validity.then_some(now),
         )?)
     }
+}
+
+/// Several CAs can have one name, as in a rotation. The error to report is that of the CA which did sign the chain.
+fn is_of_another_ca(error: &Error) -> bool {
+    use CertificateError::{BadSignature, UnknownIssuer};
+    matches!(
+        error,
+        Error::InvalidCertificate(UnknownIssuer | BadSignature)
+    )
 }
 
 /// What webpki checks of other certificates, but not of a trusted one.

@@ -5,10 +5,12 @@ mod chain;
 mod normalized;
 mod reloadable;
 mod request_client_cert;
+mod require_client_cert;
 mod skip_verify;
 
 pub use ca_bundle::{CaBundleError, CaVerifier};
 pub use chain::{TrustedCas, Usage};
 pub use reloadable::ReloadableCaVerifier;
 pub use request_client_cert::RequestClientCert;
+pub use require_client_cert::RequireClientCert;
 pub use skip_verify::SkipVerify;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, SignatureScheme};
+
+use crate::ca_bundle::CaVerifier;
 
 /// Accepts the certificates that the current CAs have signed. Clones share the CAs.
 #[derive(Clone, Debug)]
-pub struct ReloadableCaVerifier(Arc<ArcSwap<WebPkiServerVerifier>>);
+pub struct ReloadableCaVerifier(Arc<ArcSwap<CaVerifier>>);
 
 impl ReloadableCaVerifier {
     pub fn new(cas: &[CertificateDer<'_>]) -> Result<Self, rustls::Error> {
@@ -25,15 +25,9 @@ impl ReloadableCaVerifier {
     }
 }
 
-fn server_verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
-    let mut roots = RootCertStore::empty();
-    for ca in cas {
-        roots.add(ca.clone().into_owned())?;
-    }
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|e| rustls::Error::General(e.to_string()))
+fn server_verifier(cas: &[CertificateDer<'_>]) -> Result<Arc<CaVerifier>, rustls::Error> {
+    let verifier = CaVerifier::of_cluster(cas).map(Arc::new);
+    verifier.map_err(|error| rustls::Error::General(error.to_string()))
 }
 
 impl ServerCertVerifier for ReloadableCaVerifier {

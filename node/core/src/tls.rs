@@ -4,13 +4,11 @@ mod master;
 
 use std::sync::Arc;
 
-use rustls::client::{WantsClientCert, WebPkiServerVerifier};
+use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
-use tls_verify::{RequestClientCert, SkipVerify};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
+use tls_verify::{CaBundleError, CaVerifier, RequestClientCert, SkipVerify, TrustedCas, Usage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::{Identity, Pem};
@@ -60,23 +58,13 @@ fn private_key(pem: &Pem) -> Result<PrivateKeyDer<'static>, AgentError> {
         .ok_or_else(|| invalid(what)("no PRIVATE KEY in the PEM data"))
 }
 
-fn roots(ca: &Pem) -> Result<RootCertStore, AgentError> {
-    let mut store = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        store.add(certificate).map_err(invalid("CA"))?;
-    }
-    Ok(store)
-}
-
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 fn master_verifier(ca: &Pem) -> Result<master::MasterVerifier, AgentError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
-    Ok(master::MasterVerifier(
-        verifier.build().map_err(invalid("CA"))?,
-    ))
+    let verifier = CaVerifier::of_cluster(&certificates(ca)?).map_err(invalid("CA"))?;
+    Ok(master::MasterVerifier(verifier))
 }
 
 /// A client that accepts only the masters of the cluster with this CA, at whatever address it reaches them.
@@ -105,14 +93,14 @@ pub struct Listener {
 }
 
 /// Verifies the certificates of clients that present one instead of a token.
-pub struct ClientCa(Arc<dyn ClientCertVerifier>);
+pub struct ClientCa(TrustedCas);
 
 impl ClientCa {
     /// Whether the chain, the peer's own certificate first, is good now.
     pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
         chain.split_first().is_some_and(|(own, others)| {
             let now = UnixTime::now();
-            self.0.verify_client_cert(own, others, now).is_ok()
+            self.0.verify(own, others, Usage::Client, now).is_ok()
         })
     }
 }
@@ -121,21 +109,18 @@ impl ClientCa {
 /// `client_ca` gets an HTTP response, not a broken connection.
 pub fn server_config(identity: &Identity, client_ca: &Pem) -> Result<Listener, AgentError> {
     let what = "serving identity";
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca)?), provider())
-            .allow_unauthenticated()
-            .build()
-            .map_err(invalid(what))?;
+    let cas = TrustedCas::new(certificates(client_ca)?).at_any_time();
+    if cas.is_empty() {
+        return Err(invalid("CA")(CaBundleError::NoCertificate));
+    }
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid(what))?
-        .with_client_cert_verifier(Arc::new(RequestClientCert::new(
-            verifier.root_hint_subjects().to_vec(),
-        )))
+        .with_client_cert_verifier(Arc::new(RequestClientCert::new(cas.subjects())))
         .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
         .map_err(invalid(what))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let trust = ClientCa(verifier);
+    let trust = ClientCa(cas);
     Ok(Listener { config, trust })
 }
 

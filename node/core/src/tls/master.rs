@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
+use tls_verify::CaVerifier;
 
 const MASTER_NAME: &str = "kubernetes.default.svc";
 
@@ -18,7 +18,7 @@ struct NotAMaster;
 
 /// The handshake still announces the host that was dialled, because a load balancer may route by it.
 #[derive(Debug)]
-pub(super) struct MasterVerifier(pub Arc<WebPkiServerVerifier>);
+pub(super) struct MasterVerifier(pub CaVerifier);
 
 impl ServerCertVerifier for MasterVerifier {
     fn verify_server_cert(
