@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::response::Transport;
 
 /// The longest that a response is kept, as in Kubernetes' usual configuration of CoreDNS.
-pub(super) const MAX_TTL: Duration = Duration::from_secs(30);
+pub(super) const MAX_TTL_SECONDS: u32 = 30;
 /// The most responses that are kept.
 const MAX_ENTRIES: usize = 10_000;
 /// The longest response that is kept, in bytes.
@@ -79,7 +79,7 @@ impl Cache {
                 entries.clear();
             }
         }
-        let until = now + lifetime.min(MAX_TTL);
+        let until = now + lifetime;
         entries.insert(
             key,
             Entry {
@@ -113,7 +113,7 @@ fn lifetime(response: &mut Message) -> Option<Duration> {
         _ => record.ttl,
     });
     let seconds = lives.min().filter(|seconds| *seconds > 0)?;
-    Some(Duration::from_secs(seconds.into()))
+    Some(Duration::from_secs(seconds.min(MAX_TTL_SECONDS).into()))
 }
 
 #[cfg(test)]

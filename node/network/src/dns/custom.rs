@@ -177,6 +177,15 @@ fn text(name: &Name) -> String {
     name.to_lowercase().to_ascii()
 }
 
+/// Whether the server does what a directive with these arguments asks for, even without it.
+fn is_always_done(directive: &str, arguments: &[&str]) -> bool {
+    match (directive, arguments) {
+        (_, []) | ("errors", ["stdout"]) | ("loadbalance", ["round_robin"]) | ("reload", _) => true,
+        ("cache", [seconds]) => seconds.parse() == Ok(super::cache::MAX_TTL_SECONDS),
+        _ => false,
+    }
+}
+
 /// The directives of a server block. They apply in CoreDNS's order, whatever their order in the text.
 #[derive(Debug, Default)]
 pub(super) struct Block {
@@ -205,11 +214,8 @@ impl Block {
             "file" => self.files.extend(ZoneFile::read(directive, context)?),
             "forward" => self.forwards.push(Forward::read(directive, context)?),
             "kubernetes" => self.kubernetes.push(Kubernetes::read(directive, context)?),
-            // What these ask for is always done.
             "cache" | "errors" | "loop" | "reload" | "loadbalance" | "prometheus" => {
-                let seconds = directive.arguments.first().and_then(|s| s.parse().ok());
-                let is_short = |seconds: u64| seconds < super::cache::MAX_TTL.as_secs();
-                if directive.name == "cache" && seconds.is_some_and(is_short) {
+                if !is_always_done(&directive.name, &directive.arguments()) {
                     context.unsupported(directive);
                 }
                 directive.block.iter().for_each(|o| context.unsupported(o));

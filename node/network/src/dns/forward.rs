@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::cache::Cache;
+use super::cache::{Cache, MAX_TTL_SECONDS};
 use super::metrics::{Metric, SERVER, code_label};
 use super::resolv_conf::ResolvConf;
 use super::resolver::Resolver;
 use super::response::Transport;
-use super::wire::is_truncated;
+use super::wire::{is_truncated, limit_ttls};
 
 /// How often each resolver is asked.
 const ATTEMPTS: usize = 2;
@@ -124,7 +124,9 @@ impl Forwarder {
                 let over_udp = resolver.ask(query, Transport::Udp).await;
                 response = over_udp.filter(|response| !is_truncated(response));
             }
-            if let Some(response) = response {
+            if let Some(mut response) = response {
+                // As with CoreDNS's `cache 30`, clients keep it no longer than the cache does.
+                limit_ttls(&mut response, MAX_TTL_SECONDS);
                 self.answers
                     .insert(query, transport, &response, Instant::now());
                 return Some(response);

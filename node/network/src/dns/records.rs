@@ -207,7 +207,11 @@ impl Zone<'_> {
         };
         match self.ports(name, service, matches) {
             Lookup::Records { answers, .. } if answers.is_empty() => Lookup::NoName,
-            _ if !asks(kind, RecordType::SRV) => records(Vec::new()),
+            // As in CoreDNS, the name of a port has the addresses of its targets.
+            Lookup::Records { additionals, .. } if !asks(kind, RecordType::SRV) => {
+                let targets = additionals.iter().filter_map(|one| one.data.ip_addr());
+                records(addresses(name, kind, targets))
+            }
             found => found,
         }
     }

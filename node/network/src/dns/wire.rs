@@ -1,4 +1,4 @@
-//! What is read from the bytes of a message without decoding it, or when it cannot be decoded. Pure.
+//! What is done with the bytes of a message without decoding it, or when it cannot be decoded. Pure.
 
 const HEADER_BYTES: usize = 12;
 /// Bits of the header's third byte.
@@ -6,6 +6,10 @@ const RESPONSE: u8 = 0x80;
 const TRUNCATED: u8 = 0x02;
 const OPCODE_AND_RECURSION: u8 = 0x79;
 const FORMERR: u8 = 1;
+/// The type of EDNS's record, which has flags in the place of a TTL.
+const OPT: [u8; 2] = [0, 41];
+/// A label with a length from here on is a pointer to the rest of the name.
+const POINTER: u8 = 0xc0;
 
 /// The name, type and class of a message that has one question.
 fn question(message: &[u8]) -> Option<&[u8]> {
@@ -41,6 +45,24 @@ pub(super) fn is_truncated(message: &[u8]) -> bool {
 
 pub(super) fn has_several_answers(message: &[u8]) -> bool {
     message.get(6..8).is_some_and(|count| count > &[0, 1][..])
+}
+
+/// Lowers each TTL that is above `seconds`. It stops at a record that is cut short, and then returns `None`.
+pub(super) fn limit_ttls(response: &mut [u8], seconds: u32) -> Option<()> {
+    let mut at = HEADER_BYTES + question(response)?.len();
+    while at < response.len() {
+        while let length @ 1..POINTER = *response.get(at)? {
+            at += usize::from(length) + 1;
+        }
+        at += if response[at] == 0 { 1 } else { 2 };
+        // The type, the class, the TTL and the length of the data.
+        let fields = response.get_mut(at..at + 10)?;
+        if fields[..2] != OPT && fields[4..8] > seconds.to_be_bytes()[..] {
+            fields[4..8].copy_from_slice(&seconds.to_be_bytes());
+        }
+        at += 10 + usize::from(u16::from_be_bytes([fields[8], fields[9]]));
+    }
+    Some(())
 }
 
 /// The query without its EDNS options, which a server may ignore (RFC 6891, 6.1.2). The decoder rejects some that are valid, such as
@@ -90,11 +112,25 @@ mod tests {
         assert_eq!(message.edns.unwrap().max_payload(), 4096);
     }
 
+    #[test]
+    fn only_long_ttls_are_lowered() {
+        let response = |long: &[u8]| {
+            let address = [b"\xc0\x0c\0\x01\0\x01", long, b"\0\x04\xc0\0\x02\x01"].concat();
+            let short = b"\x01b\xc0\x0c\0\x10\0\x01\0\0\0\x05\0\x01\0";
+            let edns = b"\0\0\x29\x10\0\0\0\x80\0\0\0";
+            [QUERY, short, &address, edns].concat()
+        };
+        let mut limited = response(&300_u32.to_be_bytes());
+        assert_eq!(limit_ttls(&mut limited, 30), Some(()));
+        assert_eq!(limited, response(&30_u32.to_be_bytes()));
+    }
+
     proptest! {
         #[test]
         fn any_bytes_are_handled_and_an_error_is_never_answered(tail in prop::collection::vec(0..5_u8, 0..30), keep in 0..13_usize) {
             let bytes = [&QUERY[..keep], &tail].concat();
             let _ = (without_options(&bytes), is_response_to(&bytes, QUERY), has_several_answers(&bytes));
+            let _ = limit_ttls(&mut bytes.clone(), 1);
             prop_assert_eq!(format_error(&bytes).and_then(|error| format_error(&error)), None);
         }
     }

@@ -22,10 +22,15 @@ impl Kubernetes {
                 .next_back()
                 .is_some_and(|label| label != b"arpa")
         });
-        directive
-            .block
-            .iter()
-            .for_each(|option| context.unsupported(option));
+        let is_reverse = |zone: &&str| zone.trim_end_matches('.').ends_with(".arpa");
+        for option in &directive.block {
+            match (option.name.as_str(), option.arguments().as_slice()) {
+                // The options of k3s' Corefile, which are always on.
+                ("pods", ["insecure"]) => {}
+                ("fallthrough", zones @ [_, ..]) if zones.iter().all(is_reverse) => {}
+                _ => context.unsupported(option),
+            }
+        }
         Ok(Kubernetes { domains })
     }
 

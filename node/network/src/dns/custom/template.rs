@@ -141,7 +141,7 @@ impl Template {
                     ));
                 }
                 ("fallthrough", zones, _) => template.fallthrough = fallthrough(zones)?,
-                ("upstream", ..) => {}
+                ("upstream", [], _) => {}
                 _ => context.unsupported(option),
             }
         }
