@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/tools.sh
-all=(simulation install platforms arm64 node-simulation containerd kubelet upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
+all=(simulation install platforms arm64 node-simulation containerd kubelet comparisons upgrade reference master-files import migrate clients tenants soak load cargo-install vm chaos)
 : "${CHAOS_MINUTES:=30}"
 
 chaos_parts=(chaos-{store,cluster,distance,nodes,operations})
@@ -38,6 +38,13 @@ run_part() {
         compare_with_kubelet || status=1
         PATH=$programs:$PATH compare_with_kubelet || status=1
         return $status
+        ;;
+    comparisons)
+        scripts/setup-tests.sh || return
+        [ -x "$TOOLS/go-nocgo/bin/go" ] || from_conda go-nocgo || { echo "error: Go and CoreDNS need micromamba" >&2; return 1; }
+        PATH=$TOOLS/go-nocgo/bin:$TOOLS/upstream/bin:$PATH COMPARISONS_RECORD=1 scripts/test.sh -E 'test(/^comparisons::/)' &&
+            PYTHONPATH=tests/testbed COMPARISONS_RECORD=1 scripts/sandbox.sh python3 -B tests/tests/system/comparisons/compare_controllers.py \
+                "${XEBEC:-$CARGO_TARGET_DIR/quick/xebec}"
         ;;
     install | upgrade | master-files | import | load) scripts/test.sh --profile "$1" ;;
     reference) scripts/setup-tests.sh && scripts/setup-reference.sh && scripts/test.sh --profile "$1" ;;

@@ -65,6 +65,7 @@ jobs:
           - node-simulation
           - containerd
           - kubelet
+          - comparisons
           - upgrade
           - reference
           - import
@@ -87,4 +88,9 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-long PARTS=${{ matrix.part }}
+      - name: Fetch the published programs for the reference cluster
+        if: matrix.part == 'reference'
+        run: |
+          command -v skopeo || { sudo apt-get update && sudo apt-get install --yes skopeo; }
+          scripts/fetch-reference-programs.sh ~/reference-programs
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 "REFERENCE_PROGRAMS=$HOME/reference-programs" make test-long PARTS=${{ matrix.part }}

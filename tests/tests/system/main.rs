@@ -3,6 +3,7 @@
 mod addons;
 mod api;
 mod chaos;
+mod comparisons;
 mod history;
 mod k3s;
 mod long;

@@ -1,0 +1,59 @@
+//! Xebec responds as upstream's programs did when they were recorded, except where the manual lists a difference. Needs root.
+//!
+//! Each comparison is a script in `comparisons/`. `XEBEC` names another binary, and `COMPARISONS_RECORD` records upstream again.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use tests::{binary, ensure_root_in_sandbox, example_images, python};
+
+fn compare(subject: &str) -> Result<()> {
+    ensure_root_in_sandbox()?;
+    let xebec = std::env::var_os("XEBEC").map(PathBuf::from);
+    let xebec = xebec.map_or_else(binary, Ok)?;
+    let script = format!("tests/tests/system/comparisons/compare_{subject}.py");
+    let mut command = python(&script, None)?;
+    let status = command.arg(xebec).arg(example_images()?).status()?;
+    ensure!(status.success(), "{script} ended with {status}");
+    Ok(())
+}
+
+/// The long part records the controllers' scenarios by itself, all in one run.
+fn compare_control_plane(subject: &str, flags: &[&str]) -> Result<()> {
+    ensure_root_in_sandbox()?;
+    let script = format!("tests/tests/system/comparisons/compare_{subject}.py");
+    let mut command = python(&script, None)?;
+    if subject == "controllers" {
+        command.env_remove("COMPARISONS_RECORD");
+    }
+    let xebec = std::env::var_os("XEBEC").map(PathBuf::from);
+    let xebec = xebec.map_or_else(binary, Ok)?;
+    let status = command.arg(xebec).args(flags).status()?;
+    ensure!(status.success(), "{script} ended with {status}");
+    Ok(())
+}
+
+#[test]
+fn sequences_of_requests_get_the_responses_of_kube_apiserver() -> Result<()> {
+    compare_control_plane("api", &[])
+}
+
+#[test]
+fn controllers_and_scheduler_reach_the_states_of_upstream() -> Result<()> {
+    compare_control_plane("controllers", &["--gate=1"])
+}
+
+#[test]
+fn a_new_leader_reaches_the_states_of_upstream() -> Result<()> {
+    compare_control_plane("controllers", &["--gate=3"])
+}
+
+#[test]
+fn tls_peers_get_the_verdicts_of_go() -> Result<()> {
+    compare("tls")
+}
+
+#[test]
+fn dns_queries_get_the_responses_of_coredns() -> Result<()> {
+    compare("dns")
+}

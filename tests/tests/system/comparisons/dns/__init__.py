@@ -1,0 +1,1 @@
+"""The cases, messages and recording of the comparison with CoreDNS."""

@@ -1,0 +1,1 @@
+"""The tables, peers and recording of the comparison with Go's TLS."""
