@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Packs the images of the reference cluster from Debian's and conda-forge's builds, each as reference/NAME:1 in NAME.tar of the cache.
-# It needs root, micromamba, and what scripts/setup-tests.sh installs.
+# Packs the images of the reference cluster from Debian's and conda-forge's builds, each as reference/NAME:1 in NAME.tar of the cache,
+# and makes the root file system of its machines. It needs root, micromamba, and what scripts/setup-tests.sh installs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=tools.sh
@@ -57,4 +57,9 @@ pack alertmanager /usr/bin/prometheus-alertmanager /usr/share/prometheus/alertma
 pack redis /usr/bin/redis-server
 pack argocd /usr/bin/{argocd,git}
 pack postgresql $postgresql/bin/{postgres,initdb,pg_isready} $postgresql/lib/{plpgsql,dict_snowball}.so /usr/share/postgresql/15
+
+echo "==> Making the root file system of its machines"
+rm -rf --one-file-system "$folder/root"
+unshare --mount mmdebstrap --quiet --variant=minbase --include=systemd,dbus,openssh-server,iproute2,procps,curl,ufw \
+    --include=containerd,runc,containernetworking-plugins,nftables,e2fsprogs,mount,ca-certificates bookworm "$folder/root"
 echo "$stamp" >"$folder/.installed"

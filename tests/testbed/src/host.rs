@@ -35,7 +35,7 @@ impl Host {
         }
     }
 
-    fn name(&self) -> Result<&str> {
+    pub(crate) fn name(&self) -> Result<&str> {
         let name = self.name.as_deref();
         name.context("a host on loopback has no links of its own")
     }

@@ -6,6 +6,7 @@
 //! | masters and agents on hosts of their own, with any [`Fault`] | [`Testbed`] |
 //! | the same from a script, where it outlives the command | [`Detached`], which is the command `testbed` |
 //! | machines that a test starts one by one | [`Network`], [`Host`], [`Machine`] |
+//! | a machine with systemd and SSH, which can lose power | [`FreshMachine`] |
 //! | one master in the test's own network | [`Cluster`] |
 //! | members of the store or of etcd, with etcdctl | [`StoreProcess`], [`StoreCluster`] |
 //! | servers whose disk and CPU time a benchmark measures | [`Loopback`] |
@@ -20,6 +21,7 @@ mod etcd;
 mod faults;
 mod files;
 pub mod flags;
+mod fresh_machine;
 mod host;
 mod kubectl;
 mod loopback;
@@ -47,6 +49,7 @@ pub use files::{
     beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images,
     python, python_clients, repository, script,
 };
+pub use fresh_machine::FreshMachine;
 pub use host::Host;
 pub use kubectl::{Kubectl, kubectls};
 pub use loopback::{Loopback, LoopbackMember};

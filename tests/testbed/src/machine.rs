@@ -152,14 +152,6 @@ impl Machine {
         self.directory.path().join("log")
     }
 
-    /// Lets the node import an archive of images.
-    pub fn provide_image(&self, archive: &Path) -> Result<()> {
-        ensure!(archive.is_file(), "{} is missing", archive.display());
-        let name = archive.file_name().context("a file has a name")?;
-        let link = self.data_dir().join("agent/images").join(name);
-        Ok(std::os::unix::fs::symlink(archive.canonicalize()?, link)?)
-    }
-
     pub fn kubeconfig(&self) -> PathBuf {
         self.data_dir.join("server/admin.kubeconfig")
     }

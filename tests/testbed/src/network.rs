@@ -96,11 +96,26 @@ impl Network {
         let Some(bridge) = &self.bridge else {
             return Ok(Host::local(address));
         };
-        let name = format!("{bridge}-{last}");
+        let host = Host::in_namespace(&format!("{bridge}-{last}"), address);
+        self.create_namespace(&host)?;
+        Ok(host)
+    }
+
+    /// Gives a host a new namespace, without the devices, addresses, rules and connections of the old one. It keeps its MAC address.
+    pub(crate) fn reset(&self, host: &Host) -> Result<()> {
+        let link = host.ip("-brief link show eth0")?;
+        let mac = link.split_whitespace().nth(2).context(link.clone())?;
+        ip(&format!("netns del {}", host.name()?))?;
+        self.create_namespace(host)?;
+        host.ip(&format!("link set eth0 address {mac}")).map(drop)
+    }
+
+    fn create_namespace(&self, host: &Host) -> Result<()> {
+        let bridge = self.bridge().context("loopback has no links")?;
+        let name = host.name()?;
         ip(&format!("netns add {name}"))?;
-        let host = Host::in_namespace(&name, address);
         // The kernel removes the devices of a former namespace of this name only later, or just now.
-        if has_link(&name) {
+        if has_link(name) {
             let _ = ip(&format!("link del {name}"));
         }
         ip(&format!(
@@ -108,10 +123,10 @@ impl Network {
         ))?;
         ip(&format!("link set {name} master {bridge} up"))?;
         host.ip("link set lo up")?;
-        host.ip(&format!("addr add {address}/24 dev eth0"))?;
+        host.ip(&format!("addr add {}/24 dev eth0", host.address))?;
         host.ip("link set eth0 up")?;
-        host.ip(&format!("route add default via {}", self.gateway()))?;
-        Ok(host)
+        host.ip(&format!("route add default via {}", self.gateway()))
+            .map(drop)
     }
 
     /// Gives the network and a host IPv6 too, with a default route. Returns the host's address.

@@ -8,11 +8,12 @@ mod full_node;
 mod gitops;
 mod monitoring;
 mod programs;
+pub mod short;
 mod site;
 mod state;
 mod steps;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -20,7 +21,7 @@ use tests::eventually;
 
 use clients::Clients;
 use programs::Programs;
-use site::Site;
+use site::{Site, version};
 use state::State;
 use steps::Step;
 
@@ -36,6 +37,13 @@ pub struct Settings {
     pub further_programs: Option<PathBuf>,
     /// The steps are repeated for this long, and each runs at least once.
     pub duration: Duration,
+}
+
+impl Settings {
+    /// The binary that the machines are installed with.
+    fn first(&self) -> &Path {
+        self.release.as_ref().unwrap_or(&self.build)
+    }
 }
 
 struct Reference {
@@ -54,7 +62,11 @@ pub fn run(settings: &Settings) -> Result<()> {
     let (start, round) = (Instant::now(), steps::round());
     let further = round.iter().cycle();
     let further = further.take_while(|_| start.elapsed() < settings.duration);
-    let opening = steps::opening();
+    let mut opening = Vec::new();
+    if version(settings.first())? != version(&settings.build)? {
+        opening = steps::upgrades();
+    }
+    opening.extend(steps::opening());
     let mut steps = opening.iter().chain(&round).chain(further);
     if let Err(error) = steps.try_for_each(|step| reference.take(step)) {
         reference.findings.push(format!("{error:#}"));

@@ -1,22 +1,23 @@
 //! The packages on fresh machines, by the commands of the README and the manual: install, join, upgrade, go back, remove. Needs root.
 
 mod cgroups;
-mod fresh;
 mod procedures;
 mod rpm;
 mod tutorial;
 mod upgrade;
 mod witness;
 
+use std::time::Duration;
+
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Network, bare, binary, block, contains, eventually, nothing_left_out};
+use tests::{FreshMachine, Network, bare, binary, block, contains, eventually, nothing_left_out};
 
 use crate::packages::Packages;
-use fresh::{FreshMachine, WAIT_TIMEOUT};
 
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const README: &str = "README.md";
 const INSTALL: &str = "docs/install.md";
 const UPGRADES: &str = "docs/upgrades.md";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tests::{binary, released};
 
-use crate::reference::{Settings, run};
+use crate::reference::{Settings, run, short};
 
 #[test]
 fn real_programs_and_their_clients_notice_only_what_a_step_explains() -> Result<()> {
@@ -19,4 +19,9 @@ fn real_programs_and_their_clients_notice_only_what_a_step_explains() -> Result<
         further_programs: path("REFERENCE_PROGRAMS"),
         duration: Duration::from_secs(60 * minutes.context("REFERENCE_MINUTES")?),
     })
+}
+
+#[test]
+fn the_pods_of_a_node_with_250_notice_no_restart_or_crash() -> Result<()> {
+    short::run(250)
 }

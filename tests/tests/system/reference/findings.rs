@@ -51,10 +51,17 @@ pub fn unexplained(incidents: &[Incident], interrupted: &[Part]) -> Vec<String> 
     lines.collect()
 }
 
-/// The lines of a log with the level ERROR.
-pub fn errors(log: &str) -> impl Iterator<Item = &str> {
-    let is_error = |line: &&str| line.split_whitespace().take(2).any(|word| word == "ERROR");
-    log.lines().filter(is_error)
+/// Returns the errors and panics in the log of a machine that this version of Xebec has written.
+pub fn errors<'a>(log: &'a str, version: &str) -> Vec<&'a str> {
+    let mut is_that_version = false;
+    let lines = log.lines().filter(|line| {
+        if let Some((_, started)) = line.split_once("starting xebec version=") {
+            is_that_version = started.split(' ').next() == Some(version);
+        }
+        let is_error = line.split_whitespace().take(2).any(|word| word == "ERROR");
+        is_that_version && (is_error || line.contains("panicked at "))
+    });
+    lines.collect()
 }
 
 #[test]
@@ -82,7 +89,17 @@ fn a_step_explains_only_the_incidents_that_depend_on_what_it_interrupts() {
 }
 
 #[test]
-fn only_the_level_makes_a_line_an_error() {
-    let log = "2030-01-02T15:04:05Z  WARN node: ERROR from a peer\n2030-01-02T15:04:06Z ERROR node: no disk\n";
-    assert!(errors(log).eq(["2030-01-02T15:04:06Z ERROR node: no disk"]));
+fn errors_are_the_lines_with_that_level_and_the_panics_of_one_version() {
+    let log = "\
+15:04:01Z  INFO xebec: starting xebec version=0.4.0
+15:04:02Z ERROR node: an old fault
+15:04:03Z  INFO xebec: starting xebec version=0.5.0
+15:04:04Z  WARN node: ERROR from a peer
+15:04:05Z ERROR node: no disk
+thread 'main' panicked at main.rs";
+    let expected = [
+        "15:04:05Z ERROR node: no disk",
+        "thread 'main' panicked at main.rs",
+    ];
+    assert_eq!(errors(log, "0.5.0"), expected);
 }

@@ -1,19 +1,20 @@
 //! Fills a node: each pod has its own ConfigMap, Secret, service account and probes, and some have a claim.
 
 use anyhow::Result;
-use tests::Kubectl;
+use tests::{Kubectl, contains, eventually};
 
+use super::TIMEOUT;
 use super::programs::manifest;
 
 /// A node's default limit.
-const PODS: usize = 110;
+pub const DEFAULT_PODS: usize = 110;
 const NAMESPACES: usize = 50;
 const PODS_PER_CLAIM: usize = 10;
 
-/// Creates as many StatefulSets of one pod as the node has room for.
-pub fn fill(kubectl: &Kubectl, node: &str) -> Result<()> {
+/// Creates as many StatefulSets of one pod as the node needs to have so many pods.
+pub fn fill(kubectl: &Kubectl, node: &str, pods: usize) -> Result<()> {
     let present = format!("get pods -A -o name --field-selector=spec.nodeName={node}");
-    let room = PODS - kubectl.run(&present)?.lines().count();
+    let room = pods - kubectl.run(&present)?.lines().count();
     let mut documents: Vec<String> = (0..NAMESPACES)
         .map(|number| {
             format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: tenant-{number}}}")
@@ -38,4 +39,17 @@ pub fn fill(kubectl: &Kubectl, node: &str) -> Result<()> {
     }
     let created = kubectl.run_with("create --validate=false -f -", &documents.join("\n---\n"));
     created.map(drop)
+}
+
+/// Changes the ConfigMap of one pod, and waits until the pod has the new file.
+pub fn change_page(kubectl: &Kubectl, number: usize, text: &str) -> Result<()> {
+    let (namespace, name) = (number % NAMESPACES, format!("app-{number}"));
+    let patch = format!(r#"{{"data":{{"index.html":"{text}"}}}}"#);
+    eventually("the pod has the new page", TIMEOUT, || {
+        let change =
+            format!("patch -n tenant-{namespace} configmap {name} --patch-file=/dev/stdin");
+        kubectl.run_with(&change, &patch)?;
+        let read = format!("exec -n tenant-{namespace} {name}-0 -- cat /www/config/index.html");
+        contains(&kubectl.run(&read)?, text)
+    })
 }

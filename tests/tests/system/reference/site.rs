@@ -1,12 +1,15 @@
-//! The machines of the reference cluster: three masters that are nodes too, and two agents.
+//! The machines of the reference cluster: three masters that are nodes too, and two agents. Each runs Debian with systemd.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Kubectl, Machine, Network, binary, eventually, kubectls, ready_nodes, run};
+use tests::{
+    FreshMachine, Kubectl, Network, binary, cache, eventually, example_images, kubectls, output,
+    ready_nodes,
+};
 
 use super::findings::{Incident, errors};
 use super::{Settings, TIMEOUT, programs};
@@ -15,7 +18,6 @@ pub const MASTERS: [&str; 3] = ["master-1", "master-2", "master-3"];
 /// The only node without a taint.
 pub const WORKER: &str = "worker";
 pub const FULL: &str = "full";
-/// In the order of an upgrade.
 pub const MACHINES: [&str; 5] = [MASTERS[0], MASTERS[1], MASTERS[2], WORKER, FULL];
 
 /// The last bytes of addresses in the machines' network.
@@ -24,94 +26,109 @@ const POOL: [u8; 2] = [200, 219];
 pub const ECHO_ADDRESS: u8 = 210;
 pub const DATABASE_ADDRESS: u8 = 211;
 
+/// The binary under test, on the first master.
+pub const BUILD: &str = "/root/build";
+const KUBECONFIG: &str = "/root/kubeconfig";
+const IMAGES: &str = "/var/lib/xebec/agent/images";
+/// The output of all starts of a machine's service. Unlike the journal, it can be read while the machine is off.
+const LOG: &str = "/var/log/xebec.log";
+
 pub struct Site {
-    pub machines: BTreeMap<&'static str, Machine>,
-    /// It connects to the masters' virtual IP.
+    pub machines: BTreeMap<&'static str, FreshMachine>,
+    /// A client that connects to the masters' virtual IP.
     pub kubectl: Kubectl,
-    pub build: PathBuf,
-    pub release: PathBuf,
-    /// How many bytes of each machine's log were checked, or were written by the last release.
-    log_offsets: BTreeMap<&'static str, usize>,
+    /// The version of the binary under test.
+    version: String,
+    /// The number of errors in each machine's log that were reported.
+    reported_errors: BTreeMap<&'static str, usize>,
     pub directory: tempfile::TempDir,
     pub network: Network,
 }
 
+/// Returns the version of a binary.
+pub fn version(program: &Path) -> Result<String> {
+    let printed = output(Command::new(program).arg("--version"))?;
+    Ok(printed.trim().trim_start_matches("xebec ").to_owned())
+}
+
+/// Returns the name of the systemd service on a machine.
+pub fn service(name: &str) -> String {
+    format!("xebec-{}", role(name))
+}
+
+fn role(name: &str) -> &'static str {
+    if MASTERS.contains(&name) {
+        "server"
+    } else {
+        "agent"
+    }
+}
+
 impl Site {
     pub fn start(settings: &Settings) -> Result<Self> {
-        let directory = tempfile::tempdir()?;
+        let network = Network::new()?;
+        let mut machines = BTreeMap::new();
+        for (last, name) in (11..).zip(MACHINES) {
+            let root = cache().context("no home")?.join("reference/root");
+            let machine = FreshMachine::boot_from(&root, network.host(last)?, name)?;
+            prepare(&machine, name, settings)?;
+            machines.insert(name, machine);
+        }
+        let first = &machines[MASTERS[0]];
+        fs::copy(&settings.build, first.path(BUILD))?;
+        first.allow_ssh_to(&machines.values().collect::<Vec<_>>())?;
         let program = kubectls().pop().context("no kubectl")?;
-        let mut site = Self {
-            machines: BTreeMap::new(),
-            kubectl: Kubectl::new(program, directory.path().join("kubeconfig")),
-            build: settings.build.clone(),
-            release: settings.release.as_ref().unwrap_or(&settings.build).clone(),
-            log_offsets: BTreeMap::new(),
-            directory,
-            network: Network::new()?,
+        let site = Self {
+            kubectl: Kubectl::new(program, first.path(KUBECONFIG)),
+            version: version(&settings.build)?,
+            reported_errors: BTreeMap::new(),
+            directory: tempfile::tempdir()?,
+            machines,
+            network,
         };
-        for (number, name) in (1_u8..).zip(MACHINES) {
-            let host = site.network.host(10 + number)?;
-            let (role, flags) = site.flags(name, host.address)?;
-            let mut machine = Machine::prepare(site.release.clone(), host, role, name, &flags)?;
-            for archive in programs::images(name, settings)? {
-                machine.provide_image(&archive)?;
-            }
-            machine.spawn()?;
-            site.machines.insert(name, machine);
-            ready_nodes(&site.kubectl, number.into())?;
+        for (number, name) in (1..).zip(MACHINES) {
+            let (role, flags) = (role(name), site.flags(name)?.join(" "));
+            site.machines[name].run(&format!("./xebec install {role} {flags}"))?;
+            ready_nodes(&site.kubectl, number)?;
         }
         site.machines.values().try_for_each(wait_for_images)?;
         Ok(site)
     }
 
-    fn flags(&self, name: &str, address: Ipv4Addr) -> Result<(&'static str, Vec<String>)> {
+    fn flags(&self, name: &str) -> Result<Vec<String>> {
         let vip = self.network.address(API_VIP);
-        let join = |flag: &str, role: &str| -> Result<[String; 2]> {
-            let token = self.run(&self.release, &format!("token create --role={role}"))?;
-            Ok([
-                format!("--{flag}=https://{vip}:6443"),
-                format!("--token={}", token.trim()),
-            ])
-        };
-        // However full the machine's disk is, no image is collected.
-        let mut flags = vec!["--image-gc-high-threshold=100".to_owned()];
+        let mut flags = Vec::new();
         if name != WORKER {
             flags.push(format!("--node-taint=dedicated={name}:NoSchedule"));
         }
-        if !MASTERS.contains(&name) {
-            flags.extend(join("server", "agent")?);
-            return Ok(("agent", flags));
-        }
-        let [first, last] = POOL.map(|last| self.network.address(last));
-        flags.extend([
-            format!("--advertise-address={address}"),
-            format!("--api-vip={vip}"),
-            format!("--load-balancer-pool={first}-{last}"),
-            "--ingress-controller=traefik".to_owned(),
-        ]);
         if name == MASTERS[0] {
-            let kubeconfig = self.kubectl.kubeconfig().display();
-            flags.push(format!("--write-kubeconfig={kubeconfig}"));
+            flags.push(format!("--write-kubeconfig={KUBECONFIG}"));
         } else {
-            flags.extend(join("join", "server")?);
+            let token = self.xebec(&format!("token create --role={}", role(name)))?;
+            let is_master = MASTERS.contains(&name);
+            let flag = if is_master { "join" } else { "server" };
+            flags.push(format!("--{flag}=https://{vip}:6443"));
+            flags.push(format!("--token='{}'", token.trim()));
         }
-        Ok(("server", flags))
+        if MASTERS.contains(&name) {
+            let [first, last] = POOL.map(|last| self.network.address(last));
+            flags.extend([
+                format!("--api-vip={vip}"),
+                format!("--load-balancer-pool={first}-{last}"),
+                "--ingress-controller=traefik".to_owned(),
+            ]);
+        }
+        Ok(flags)
     }
 
-    pub fn machine(&mut self, name: &str) -> Result<&mut Machine> {
-        self.machines.get_mut(name).context("no such machine")
-    }
-
-    /// A command of the binary under test.
+    /// Runs the installed `xebec` on the first master.
     pub fn xebec(&self, arguments: &str) -> Result<String> {
-        self.run(&self.build, arguments)
+        self.machines[MASTERS[0]].run(&format!("xebec {arguments}"))
     }
 
-    fn run(&self, program: &Path, arguments: &str) -> Result<String> {
-        let mut command = Command::new(program);
-        command.args(arguments.split(' ')).arg("--kubeconfig");
-        let output = run(command.arg(self.kubectl.kubeconfig()), "")?;
-        output.ok().with_context(|| format!("xebec {arguments}"))
+    pub fn power_cycle(&mut self, name: &str) -> Result<()> {
+        let machine = self.machines.get_mut(name).context("no such machine")?;
+        machine.power_cycle(&self.network)
     }
 
     pub fn leader(&self) -> Result<&'static str> {
@@ -127,9 +144,7 @@ impl Site {
     pub fn wait_until_healthy(&self) -> Result<()> {
         for (name, machine) in &self.machines {
             eventually(&format!("{name} is healthy"), TIMEOUT, || {
-                let mut curl = machine.host.command("curl");
-                curl.args(["-sSm10", "--fail-with-body", "--noproxy", "*"]);
-                run(curl.arg("http://127.0.0.1:10248/healthz"), "")?.ok()
+                machine.run("curl -sSm10 --fail-with-body http://127.0.0.1:10248/healthz")
             })?;
         }
         eventually("the cluster is healthy", TIMEOUT, || {
@@ -140,36 +155,16 @@ impl Site {
         })
     }
 
-    /// Restarts a machine's process with that binary.
-    pub fn switch(&mut self, name: &'static str, program: &Path) -> Result<()> {
-        let machine = self.machine(name)?;
-        machine.process.take().context("not running")?.stop()?;
-        if !self.runs_build(name) {
-            let length = std::fs::read(self.machines[name].log())?.len();
-            self.log_offsets.insert(name, length);
-        }
-        let machine = self.machine(name)?;
-        machine.program = program.to_owned();
-        machine.spawn()
-    }
-
-    fn runs_build(&self, name: &str) -> bool {
-        self.machines[name].program == self.build
-    }
-
-    /// The errors that the binary under test has logged since the last call.
+    /// Returns the errors that the binary under test has logged since the last call.
     pub fn logged_errors(&mut self) -> Result<Vec<Incident>> {
         let mut incidents = Vec::new();
-        for name in MACHINES {
-            if !self.runs_build(name) {
-                continue;
-            }
-            let log = std::fs::read(self.machines[name].log())?;
-            let offset = self.log_offsets.insert(name, log.len()).unwrap_or(0);
-            let new = String::from_utf8_lossy(&log[offset..]);
-            incidents.extend(errors(&new).map(|line| Incident {
+        for (name, machine) in &self.machines {
+            let log = fs::read_to_string(machine.path(LOG))?;
+            let all = errors(&log, &self.version);
+            let reported = self.reported_errors.insert(name, all.len()).unwrap_or(0);
+            incidents.extend(all[reported..].iter().map(|line| Incident {
                 subject: format!("the log of {name}"),
-                what: line.to_owned(),
+                what: (*line).to_owned(),
                 depends_on: Vec::new(),
             }));
         }
@@ -181,21 +176,38 @@ impl Site {
         let binary = binary()?;
         let target = binary.ancestors().nth(2).context("target/PROFILE/xebec")?;
         let folder = target.join("reference");
-        std::fs::create_dir_all(&folder)?;
-        for (name, machine) in &self.machines {
-            std::fs::copy(machine.log(), folder.join(format!("{name}.log")))?;
+        fs::create_dir_all(&folder)?;
+        for name in MACHINES {
+            let log = self.machines[name].path(LOG);
+            fs::copy(log, folder.join(format!("{name}.log")))?;
         }
         let objects = "get pods,events -A -o wide --request-timeout=20s";
-        std::fs::write(folder.join("objects.txt"), self.kubectl.run(objects)?)?;
+        fs::write(folder.join("objects.txt"), self.kubectl.run(objects)?)?;
         Ok(())
     }
 }
 
+/// Gives a machine the first binary, its images, a resolver, and a file for the log.
+fn prepare(machine: &FreshMachine, name: &str, settings: &Settings) -> Result<()> {
+    fs::copy(settings.first(), machine.path("/root/xebec"))?;
+    fs::copy("/etc/resolv.conf", machine.path("/etc/resolv.conf"))?;
+    machine.run(&format!(
+        "mkdir -p {IMAGES} /etc/systemd/system/xebec-.service.d
+        printf '[Service]\\nStandardOutput=append:{LOG}\\n' >/etc/systemd/system/xebec-.service.d/log.conf"
+    ))?;
+    for archive in [vec![example_images()?], programs::images(name, settings)?].concat() {
+        let file = archive.file_name().context("a file has a name")?;
+        fs::copy(&archive, machine.path(IMAGES).join(file))
+            .with_context(|| archive.display().to_string())?;
+    }
+    Ok(())
+}
+
 /// A node starts pods while it still imports large archives.
-fn wait_for_images(machine: &Machine) -> Result<()> {
-    let archives = std::fs::read_dir(machine.data_dir().join("agent/images"))?.count();
+fn wait_for_images(machine: &FreshMachine) -> Result<()> {
+    let archives = fs::read_dir(machine.path(IMAGES))?.count();
     eventually("the images are imported", TIMEOUT, || {
-        let log = std::fs::read_to_string(machine.log())?;
+        let log = fs::read_to_string(machine.path(LOG))?;
         let imported = log.matches("imported archive=").count();
         ensure!(imported >= archives, "{imported} of {archives}");
         Ok(())

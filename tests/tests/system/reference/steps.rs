@@ -1,14 +1,15 @@
 //! What happens to the reference cluster, and which parts each step may interrupt.
 
-use std::path::Path;
-
 use anyhow::Result;
-use tests::{Ufw, eventually, firewall_commands};
+use tests::{eventually, firewall_commands};
 
 use super::findings::Part;
 use super::programs::DATABASE_NAMESPACE;
-use super::site::{FULL, MACHINES, Site};
+use super::site::{BUILD, FULL, MACHINES, Site, service};
 use super::{TIMEOUT, full_node, monitoring};
+
+/// systemd starts the service again after some seconds.
+const KILL: &str = "systemctl kill --kill-whom=main --signal=KILL";
 
 type Action = Box<dyn Fn(&mut Site) -> Result<()>>;
 
@@ -30,21 +31,27 @@ fn step(
     }
 }
 
-/// The steps that happen once. The firewall and the full node come after the upgrade, because 0.4 works with neither.
-pub fn opening() -> Vec<Step> {
+/// The steps that bring the cluster from the last release to the build.
+pub fn upgrades() -> Vec<Step> {
     // A version may bring another manifest for Traefik. An agent of 0.4 keeps no sessions when it stops or starts.
     let versions = [Part::Api, Part::namespace("traefik"), Part::Sessions];
-    let upgrade = |site: &mut Site| switch(site, MACHINES, &site.build.clone());
+    let upgrade = |site: &mut Site| site.xebec(&format!("upgrade {BUILD}")).map(drop);
     vec![
         step("the cluster is upgraded", &versions, upgrade),
         step("the cluster is rolled back", &versions, |site| {
-            switch(site, MACHINES.into_iter().rev(), &site.release.clone())
+            site.xebec("upgrade --rollback").map(drop)
         }),
         step("the cluster is upgraded again", &versions, upgrade),
+    ]
+}
+
+/// The other steps that happen once. They follow the upgrades, because 0.4 works with neither the firewall nor a full node.
+pub fn opening() -> Vec<Step> {
+    vec![
         // An agent needs some seconds to notice a new firewall.
         step("ufw is enabled", &[Part::Network], enable_firewall),
         step("a node is filled", &[], |site| {
-            full_node::fill(&site.kubectl, FULL)
+            full_node::fill(&site.kubectl, FULL, full_node::DEFAULT_PODS)
         }),
         step("a new CA and a new key sign", &[], |site| {
             site.xebec("certificate rotate-ca")?;
@@ -59,9 +66,11 @@ pub fn round() -> Vec<Step> {
     let database = [Part::namespace(DATABASE_NAMESPACE)];
     let mut steps = vec![
         step("each process restarts", &[Part::Api], |site| {
-            switch(site, MACHINES, &site.build.clone())
+            for_each_service(site, "systemctl restart")
         }),
-        step("each process crashes", &[Part::Api], crash_each),
+        step("each process crashes", &[Part::Api], |site| {
+            for_each_service(site, KILL)
+        }),
         step("the leader is killed", &[Part::Api], kill_leader),
         step("keys and certificates rotate", &[], |site| {
             site.xebec("secrets-encrypt rotate-keys")?;
@@ -75,21 +84,17 @@ pub fn round() -> Vec<Step> {
     ];
     steps.extend(MACHINES.map(|name| {
         let interrupts = [Part::machine(name), Part::Api];
-        step(&format!("{name} reboots"), &interrupts, move |site| {
-            site.machine(name)?.restart()
+        step(&format!("{name} loses power"), &interrupts, move |site| {
+            site.power_cycle(name)
         })
     }));
     steps
 }
 
-/// The manual's upgrade by hand. `xebec upgrade` needs machines with systemd, which the part `install` has.
-fn switch(
-    site: &mut Site,
-    order: impl IntoIterator<Item = &'static str>,
-    program: &Path,
-) -> Result<()> {
-    order.into_iter().try_for_each(|name| {
-        site.switch(name, program)?;
+/// Runs a command for Xebec's service on one machine after the other, and waits for the cluster after each.
+fn for_each_service(site: &Site, command: &str) -> Result<()> {
+    MACHINES.into_iter().try_for_each(|name| {
+        site.machines[name].run(&format!("{command} {}", service(name)))?;
         site.wait_until_healthy()
     })
 }
@@ -100,27 +105,19 @@ fn enable_firewall(site: &mut Site) -> Result<()> {
     let monitoring = manual("docs/monitoring.md", "Behind a firewall")?;
     let script = format!("{cluster} && {monitoring} && ufw --force enable");
     for machine in site.machines.values() {
-        Ufw::install(&machine.host)?.sh(&machine.host, &script)?;
+        machine.run(&script)?;
     }
     Ok(())
-}
-
-fn crash_each(site: &mut Site) -> Result<()> {
-    MACHINES.into_iter().try_for_each(|name| {
-        let machine = site.machine(name)?;
-        machine.kill()?;
-        machine.spawn()?;
-        site.wait_until_healthy()
-    })
 }
 
 /// It stays down until Alertmanager knows, which is before its node would become NotReady.
 fn kill_leader(site: &mut Site) -> Result<()> {
     let leader = site.leader()?;
-    site.machine(leader)?.kill()?;
+    let (machine, service) = (&site.machines[leader], service(leader));
+    machine.run(&format!("{KILL} {service}; systemctl stop {service}"))?;
     let alerted = eventually("an alert fires", TIMEOUT, || {
         monitoring::reports_a_target_down(site)
     });
-    site.machine(leader)?.spawn()?;
+    machine.run(&format!("systemctl start {service}"))?;
     alerted
 }

@@ -1,9 +1,8 @@
 //! The cgroup drivers under real systemd: slices and their limits, the change from 0.2.0, an operator's containerd.
 
 use anyhow::Result;
-use tests::{Network, RELEASES, released_at, repository};
+use tests::{FreshMachine, Network, RELEASES, released_at, repository};
 
-use super::fresh::FreshMachine;
 use crate::packages::Packages;
 
 #[test]

@@ -7,10 +7,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Network, bare, binary, block, contains, eventually, kubectls, no_procedure_left_out, run,
+    FreshMachine, Network, bare, binary, block, contains, eventually, kubectls,
+    no_procedure_left_out, run,
 };
 
-use super::fresh::{FreshMachine, WAIT_TIMEOUT};
+use super::WAIT_TIMEOUT;
 
 const BACKUPS: &str = "docs/backups.md";
 const RECOVERY: &str = "docs/disaster-recovery.md";

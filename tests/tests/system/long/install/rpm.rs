@@ -1,9 +1,8 @@
 //! The rpm's files and scripts, by rpm itself.
 
 use anyhow::{Result, ensure};
-use tests::contains;
+use tests::{FreshMachine, contains};
 
-use super::fresh::FreshMachine;
 use super::upgrade::CONTAINERS;
 use crate::packages::Packages;
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{Network, bare, block, contains, eventually, from_conda, nothing_left_out};
+use tests::{
+    FreshMachine, Network, bare, block, contains, eventually, from_conda, nothing_left_out,
+};
 
-use super::fresh::FreshMachine;
 use crate::packages::Packages;
 
 const PAGE: &str = "docs/tutorial.md";

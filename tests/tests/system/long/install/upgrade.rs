@@ -1,30 +1,13 @@
 //! `xebec upgrade` over real SSH and systemd.
 
 use anyhow::{Result, ensure};
-use tests::{contains, released};
+use tests::{FreshMachine, contains, released};
 
-use super::fresh::FreshMachine;
 use super::{Reader, UPGRADES};
 use crate::packages::Packages;
 
 pub const CONTAINERS: &str =
     "get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'";
-
-/// Lets root on `first` log in to these machines.
-pub fn allow_ssh(first: &FreshMachine, machines: &[&FreshMachine]) -> Result<()> {
-    let key =
-        first.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub")?;
-    for machine in machines {
-        machine.run(&format!(
-            "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
-        ))?;
-        first.run(&format!(
-            "ssh-keyscan {} >>.ssh/known_hosts",
-            machine.host.address
-        ))?;
-    }
-    Ok(())
-}
 
 pub fn there_and_back(
     reader: &mut Reader,
@@ -36,7 +19,7 @@ pub fn there_and_back(
         &first.fail("xebec upgrade xebec_*.deb")?,
         "--ssh sets the command that connects to machines",
     )?;
-    allow_ssh(first, &machines)?;
+    first.allow_ssh_to(&machines)?;
     for machine in machines {
         // The last release may need it to find its address.
         machine.run("ip route add default dev eth0")?;

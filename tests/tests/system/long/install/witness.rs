@@ -1,11 +1,12 @@
 //! A witness under real systemd and SSH, by the commands of the manual: install, upgrade, remove.
 
 use anyhow::{Result, ensure};
-use tests::{Network, binary, block, contains, eventually, no_witness_command_left_out};
+use tests::{
+    FreshMachine, Network, binary, block, contains, eventually, no_witness_command_left_out,
+};
 
 use super::Reader;
-use super::fresh::{FreshMachine, WAIT_TIMEOUT};
-use super::upgrade::allow_ssh;
+use super::WAIT_TIMEOUT;
 
 const PAGE: &str = "docs/ha.md";
 
@@ -39,7 +40,7 @@ fn a_witness_is_installed_upgraded_and_removed() -> Result<()> {
     )?;
     witness.run("xebec check; xebec status; ! grep -r K10 /etc/xebec")?;
 
-    allow_ssh(&first, &[&second, &witness])?;
+    first.allow_ssh_to(&[&second, &witness])?;
     first.run("cp /usr/local/bin/xebec .; echo >>xebec")?;
     witness.run("systemctl stop xebec-witness")?;
     contains(

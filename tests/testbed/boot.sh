@@ -1,11 +1,9 @@
-# boot.sh ROOT FOLDER NAME: boots systemd on a disk with a copy of ROOT, with processes, mounts, devices and cgroups of its own.
+#!/bin/sh
+# boot.sh FOLDER: boots systemd in FOLDER/root, with processes, mounts, devices and cgroups of its own.
 set -eu
-root=$1 folder=$2 name=$3
+folder=$1
 
 if [ $$ != 1 ]; then
-    # One file: a disk that discards what is deleted takes half a minute for the files of a root.
-    truncate --size=8G "$folder/disk"
-    mkfs.ext4 -q -d "$root" "$folder/disk"
     grep -E '^\S+ /sys/fs/cgroup\S* cgroup2? ' /proc/mounts >"$folder/cgroups"
     while read -r _ point _; do
         own=$point/${folder##*/}
@@ -16,12 +14,12 @@ if [ $$ != 1 ]; then
     exec unshare --pid --mount --uts --ipc --cgroup --kill-child sh "$0" "$@"
 fi
 
-mkdir "$folder/root"
-mount -o loop "$folder/disk" "$folder/root"
 cd "$folder/root"
 mount -t proc proc proc
 # No namespace holds these sysctls.
 for group in fs kernel vm; do mount --bind -o ro proc/sys/$group proc/sys/$group; done
+cat /proc/sys/kernel/random/uuid >"$folder/boot_id"
+mount --bind -o ro "$folder/boot_id" proc/sys/kernel/random/boot_id
 mount -t sysfs -o ro sysfs sys
 mount -t tmpfs tmpfs sys/fs/cgroup
 while read -r _ point kind options _; do
@@ -34,16 +32,12 @@ ln -s pts/ptmx dev/ptmx
 # For local volumes. The kernel creates loop devices on demand, but only in the host's /dev.
 cp -a /dev/loop-control dev
 for number in $(seq 0 63); do mknod "dev/loop$number" b 7 "$number"; done
-echo "$name" >etc/hostname
-: >etc/machine-id
-: >etc/resolv.conf
 # These would change the kernel that the tests run on, or look for a network.
 for unit in systemd-sysctl.service systemd-binfmt.service systemd-modules-load.service systemd-remount-fs.service \
     proc-sys-fs-binfmt_misc.automount getty.target timers.target; do
-    ln -s /dev/null "etc/systemd/system/$unit"
+    ln -sf /dev/null "etc/systemd/system/$unit"
 done
 pivot_root . mnt
 umount -l /mnt
 mount --make-rshared /
-ip route delete default
 exec env -i container=other /lib/systemd/systemd
