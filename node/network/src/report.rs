@@ -9,8 +9,9 @@ use crate::error::NetworkError;
 
 /// How often sysctls and files are read, and how soon a round that failed is repeated.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
-/// A round that takes longer fails its check, and goes on.
-const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(8);
+/// A round that takes longer fails its check, and goes on. This is the limit of kube-proxy's health check. While many pods start,
+/// a round can wait tens of seconds for the kernel's lock on network devices, and that must not make the node NotReady.
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Says whether the round succeeded.
 pub(crate) async fn report(
@@ -68,4 +69,23 @@ NetworkError::NoInterface(_) => {
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use health::Health;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_round_that_hangs_fails_its_check_and_a_slow_one_does_not() {
+        let check = Health::default().check("routes", "");
+        check.pass();
+        let mut hanging = pin!(report(&check, std::future::pending()));
+        for (seconds, passes) in [(45, true), (45, false)] {
+            let waited = tokio::time::timeout(Duration::from_secs(seconds), &mut hanging).await;
+            assert!(waited.is_err());
+            assert_eq!(check.passes(), passes);
+        }
+    }
 }
