@@ -80,7 +80,11 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - uses: ./.github/actions/test-data
-      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 make test-long PARTS=reference
+      - name: Fetch the published programs for the reference cluster
+        run: |
+          command -v skopeo || { sudo apt-get update && sudo apt-get install --yes skopeo; }
+          scripts/fetch-reference-programs.sh ~/reference-programs
+      - run: sudo --preserve-env=HOME,PATH,CI env "PATH=$PATH" "XEBEC_TEST_DATA=$HOME/test-data" XEBEC_REQUIRE_TEST_DATA=1 "REFERENCE_PROGRAMS=$HOME/reference-programs" make test-long PARTS=reference
 
   publish:
     needs: [gate, advisories, test-packages, reference]
