@@ -11,6 +11,7 @@ mod core;
 pub(crate) mod extension;
 mod field_manager;
 pub(crate) mod nonresource;
+mod preconditions;
 pub(crate) mod resource_metrics;
 pub(crate) mod reviews;
 mod settings;

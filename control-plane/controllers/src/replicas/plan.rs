@@ -110,7 +110,11 @@ fn conditions(
                 }
                 .into(),
             ),
-            message: Some(failure.to_string()),
+            message: Some(if surplus < 0 {
+                failure.to_string()
+            } else {
+                format!("unable to delete pods: {failure}")
+            }),
             last_transition_time: Some(Time(now)),
         }),
         Some(_) => {}

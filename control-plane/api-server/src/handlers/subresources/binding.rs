@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::{Context, Response, render};
+use crate::handlers::preconditions::{self, Field};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, admission_chain, verbs, virtual_resources};
 use crate::registry::{Resource, conditions};
@@ -118,21 +119,8 @@ fn check(binding: &Value) -> Result<(), Status> {
 fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Status> {
     let name = pod.name();
     let refuse = |why: String| Err(Status::conflict("", "pods/binding", name, why));
-    let uid = binding.uid();
-    if !uid.is_empty() && uid != pod.uid() {
-        return Err(Status::precondition_failed(
-            "",
-            "pods",
-            name,
-            "UID",
-            uid,
-            pod.uid(),
-        ));
-    }
-    let version = binding.resource_version();
-    if !version.is_empty() && version != pod.resource_version() {
-        return Err(resource.modified(name));
-    }
+    preconditions::check_stored(resource, binding, pod, Field::Uid)?;
+    preconditions::check_stored(resource, binding, pod, Field::ResourceVersion)?;
     if pod.is_being_deleted() {
         return refuse(format!(
             "pod {name} is being deleted, cannot be assigned to a host"
@@ -153,7 +141,7 @@ fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Sta
             pod.set(&["metadata", field, key], value.clone());
         }
     }
-    let condition = json!({"type": "PodScheduled", "status": "True"});
+    let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null});
     conditions::set(&mut pod, condition, &format_time(Timestamp::now()));
     Ok(pod)
 }

@@ -16,7 +16,7 @@ use crate::endpoints::decoding::Expected;
 use crate::endpoints::{Context, Response, decoding, render};
 use crate::handlers::verbs::UpdatePath;
 use crate::handlers::write::Outcome;
-use crate::handlers::{Core, admission_chain, verbs, virtual_resources, write};
+use crate::handlers::{Core, admission_chain, preconditions, verbs, virtual_resources, write};
 use crate::registry::{Resource, conditions};
 use crate::storage::cache::CachedObject;
 use crate::storage::codec;
@@ -137,24 +137,11 @@ async fn remove(
 ) -> Result<(), Status> {
     let mut options = options.clone();
     if !options.dry_run {
-        let wanted = options.resource_version.clone();
-        let uid = options.uid.clone();
         let change = |pod: &Value| {
-            if wanted
-                .as_deref()
-                .is_some_and(|v| v != pod.resource_version())
-                || uid.as_deref().is_some_and(|u| u != pod.uid())
-            {
-                return Err(Status::conflict(
-                    "",
-                    "Pod",
-                    pod.name(),
-                    "the object might have been modified",
-                ));
-            }
+            preconditions::check_delete(resource, pod, &options)?;
             let mut pod = pod.clone();
             let condition = json!({
-                "type": "DisruptionTarget", "status": "True",
+                "type": "DisruptionTarget", "status": "True", "lastProbeTime": null,
                 "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
             });
             conditions::set(&mut pod, condition, &format_time(Timestamp::now()));

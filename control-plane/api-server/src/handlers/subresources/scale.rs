@@ -11,8 +11,10 @@ use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::negotiation::media_type;
 use crate::endpoints::{Context, Response, render, table};
+use crate::handlers::preconditions::{self, Field};
 use crate::handlers::verbs::{Body, UpdatePath};
-use crate::handlers::{Core, verbs, virtual_resources};
+use crate::handlers::{Core, field_manager, verbs, virtual_resources};
+use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
 
 const EXPECTED: Expected<'static> = Expected {
@@ -36,37 +38,28 @@ pub(super) async fn run(
     }
     let dry_run = cx.query.dry_run("UpdateOptions")?;
     let body = body.read().await?;
-    let is_patch = cx.info.verb == "patch";
-    let wanted = match is_patch {
-        true if media_type(cx.content_type()) == "application/json-patch+json" => {
-            ScaleUpdate::JsonPatch(api_machinery::JsonPatch::parse(&body)?)
+    let wanted = ScaleUpdate::parse(cx, resource, &body)?;
+    let update = |current: &Value| changed(resource, current, &wanted.scale(resource, current)?);
+    let apply = |current: &Value, conversions: &Conversions| {
+        let scale = wanted.scale(resource, current)?;
+        // The manager owns the field in the object itself, and conflicts with its other owners there.
+        let mut config = json!({
+            "apiVersion": &*resource.api_version,
+            "kind": &*resource.kind.kind,
+            "metadata": {"name": current.name()},
+        });
+        if wanted.applies_replicas() {
+            set_replicas(resource, &mut config, &scale)?;
         }
-        true => ScaleUpdate::Patch(parse_merge_patch(&body)?),
-        false => ScaleUpdate::Scale(virtual_resources::body_of(cx, &EXPECTED, &body)?),
+        let merged = field_manager::merge(cx, resource, conversions, Some(current), &config)?;
+        changed(resource, &merged, &scale)
     };
-    let change = |current: &Value| {
-        let mut scale = match &wanted {
-            ScaleUpdate::Scale(scale) => scale.clone(),
-            ScaleUpdate::Patch(patch) => {
-                apply_merge_patch(&patched_scale(resource, current)?, patch)
-            }
-            ScaleUpdate::JsonPatch(patch) => patch.apply(&patched_scale(resource, current)?)?,
-        };
-        // A patch may have put anything anywhere: a text must not count as no replicas.
-        virtual_resources::typed(&EXPECTED, &mut scale)?;
-        prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
-        changed(resource, current, &scale)
+    let change = match wanted {
+        ScaleUpdate::Apply(_) => verbs::Change::Apply(&apply),
+        _ => verbs::Change::Update(&update),
     };
     let path = UpdatePath::Body(&BODY);
-    let json = verbs::update_object(
-        core,
-        cx,
-        resource,
-        path,
-        verbs::Change::Update(&change),
-        dry_run,
-    )
-    .await?;
+    let json = verbs::update_object(core, cx, resource, path, change, dry_run).await?;
     response(cx, scale_of(resource, &render::served(resource, &json)?)?)
 }
 
@@ -79,6 +72,51 @@ enum ScaleUpdate {
     Scale(Value),
     Patch(Value),
     JsonPatch(api_machinery::JsonPatch),
+    Apply(Value),
+}
+
+impl ScaleUpdate {
+    fn parse(cx: &Context, resource: &Resource, body: &[u8]) -> Result<Self, Status> {
+        if cx.info.verb != "patch" {
+            let scale = virtual_resources::body_of(cx, &EXPECTED, body)?;
+            return Ok(Self::Scale(scale));
+        }
+        match media_type(cx.content_type()) {
+            "application/json-patch+json" => {
+                Ok(Self::JsonPatch(api_machinery::JsonPatch::parse(body)?))
+            }
+            "application/strategic-merge-patch+json" if resource.kind.is_custom() => {
+                Err(Status::unsupported_media_type(&verbs::WITHOUT_STRATEGIC))
+            }
+            verbs::APPLY_MEDIA_TYPE => match crate::endpoints::yaml::parse(body) {
+                Ok((config, _)) => Ok(Self::Apply(config)),
+                Err(error) => Err(Status::bad_request(format!("error decoding YAML: {error}"))),
+            },
+            _ => Ok(Self::Patch(parse_merge_patch(body)?)),
+        }
+    }
+
+    fn applies_replicas(&self) -> bool {
+        matches!(self, Self::Apply(config) if config.field(&["spec", "replicas"]).is_some())
+    }
+
+    /// Returns the Scale that the request wants for the object.
+    fn scale(&self, resource: &Resource, current: &Value) -> Result<Value, Status> {
+        let mut scale = match self {
+            Self::Scale(scale) => {
+                preconditions::check_stored(resource, scale, current, Field::Uid)?;
+                scale.clone()
+            }
+            Self::Patch(patch) | Self::Apply(patch) => {
+                apply_merge_patch(&patched_scale(resource, current)?, patch)
+            }
+            Self::JsonPatch(patch) => patch.apply(&patched_scale(resource, current)?)?,
+        };
+        // A patch may have put anything anywhere: a text must not count as no replicas.
+        virtual_resources::typed(&EXPECTED, &mut scale)?;
+        prepare::ensure_namespace(resource, current.namespace(), &mut scale)?;
+        Ok(scale)
+    }
 }
 
 /// Returns the object with the replica count of `scale`, subject to the preconditions that `scale` names.
@@ -103,19 +141,23 @@ fn changed(resource: &Resource, current: &Value, scale: &Value) -> Result<Value,
             current.name()
         )));
     }
-    let version = scale.resource_version();
-    if !version.is_empty() && version != current.resource_version() {
-        return Err(resource.modified(current.name()));
-    }
+    let subresource = format!("{}/scale", resource.kind.plural);
+    preconditions::check_uid(resource, &subresource, scale, current)?;
     let mut object = current.clone();
-    match resource.types.scale() {
-        Some(custom) => custom.set(&mut object, scale)?,
-        None => object.set(&["spec", "replicas"], replicas),
-    }
-    if !scale.uid().is_empty() {
-        object.set(&["metadata", "uid"], scale.uid());
+    set_replicas(resource, &mut object, scale)?;
+    if !scale.resource_version().is_empty() {
+        object.set(&["metadata", "resourceVersion"], scale.resource_version());
     }
     Ok(object)
+}
+
+fn set_replicas(resource: &Resource, object: &mut Value, scale: &Value) -> Result<(), Status> {
+    if let Some(custom) = resource.types.scale() {
+        return custom.set(object, scale);
+    }
+    let replicas = scale.number(&["spec", "replicas"]).unwrap_or(0);
+    object.set(&["spec", "replicas"], replicas);
+    Ok(())
 }
 
 /// Returns the Scale to which a patch is applied. A custom resource may have no replica count yet, and get its first one from the patch.

@@ -21,7 +21,7 @@ use crate::handlers::{Core, field_manager};
 use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
 
-pub(super) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
+pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
 
 /// Applies the body's configuration to the object that the request names. It creates a missing object, except through a subresource.
 ///
@@ -89,8 +89,9 @@ pub(super) async fn apply_object(
     };
     let update = || update_object(core, cx, resource, path, Change::Apply(&change), dry_run);
     let create = || async {
-        let object = merged(None, &Conversions::default())?;
+        let mut object = merged(None, &Conversions::default())?;
         check_no_uid(resource, &object)?;
+        super::create_on_update::forget_version(&mut object, dry_run);
         super::create::create_applied(core, cx, resource, object, dry_run).await
     };
     let outcome = if cx.info.subresource.is_empty() {

@@ -14,6 +14,7 @@ use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
 use crate::registry::{Resource, prepare};
+use crate::storage::cache::CachedObject;
 use crate::storage::scope::ReadRevision;
 
 /// The maximum number of names that are tried for a `generateName`.
@@ -98,13 +99,15 @@ async fn admit(
     insert(core, cx, resource, attributes, object, base, unparsed).await
 }
 
-/// Rejects a new object that has a resourceVersion. Upstream's store checks this last, so any other error is reported first.
-fn require_no_version(object: &mut Value) -> Result<(), Status> {
-    if !object.resource_version().is_empty() {
+/// Rejects a new object that has a resourceVersion. Upstream's store checks this last, so any other error is reported first, and a dry
+/// run passes.
+fn require_no_version(object: &mut Value, dry_run: bool) -> Result<(), Status> {
+    if object.resource_version().is_empty() {
+        object.remove_field(&["metadata", "resourceVersion"]);
+    } else if !dry_run {
         let why = "resourceVersion should not be set on objects to be created";
         return Err(Status::new(500, Reason::Unknown, why));
     }
-    object.remove_field(&["metadata", "resourceVersion"]);
     Ok(())
 }
 
@@ -142,7 +145,7 @@ async fn insert(
     attributes.name = object.name().to_owned();
     let mut stored = admission_chain::show(&mut attributes, resource, object);
     core.validate(&attributes).await?;
-    require_no_version(created(&mut stored, &mut attributes))?;
+    require_no_version(created(&mut stored, &mut attributes), dry_run)?;
     let mut names = 1;
     for attempt in 0..allocation::PLANS_LIMIT {
         let settled = core.settle(&attributes).await?;
@@ -157,17 +160,14 @@ async fn insert(
         if dry_run {
             return tried(core, resource, &key, &name, value).await;
         }
-        match write::put(core, cx, resource, &key, None, value, extra_ops).await? {
+        let existing = match write::put(core, cx, resource, &key, None, value, extra_ops).await? {
             Outcome::Done(json) => return Ok(json),
             Outcome::ExtraCompareFailed => continue,
-            Outcome::Changed(_) | Outcome::Unchanged => {}
-        }
+            Outcome::Changed(existing) => existing,
+            Outcome::Unchanged => None,
+        };
         let Some(base) = &base else {
-            return Err(Status::already_exists(
-                &resource.kind.group,
-                &resource.kind.plural,
-                &name,
-            ));
+            return Err(already_exists(resource, &name, existing.as_deref()));
         };
         if names == GENERATED_NAMES_LIMIT {
             return Err(Status::generate_name_conflict(
@@ -186,6 +186,15 @@ async fn insert(
         "create",
         1,
     ))
+}
+
+/// Says so if the name is taken by an object that waits for its finalizers.
+fn already_exists(resource: &Resource, name: &str, existing: Option<&CachedObject>) -> Status {
+    let mut status = Status::already_exists(&resource.kind.group, &resource.kind.plural, name);
+    if existing.is_some_and(|object| object.parse_without_managed_fields().is_being_deleted()) {
+        status.message = format!("object is being deleted: {}", status.message);
+    }
+    status
 }
 
 /// Returns the object to store: the one in the admission attributes, unless admission was shown a converted copy.
@@ -208,11 +217,7 @@ async fn tried(
         .read(&core.caches, ReadRevision::Newest, key)
         .await?;
     if existing.is_some() {
-        return Err(Status::already_exists(
-            &resource.kind.group,
-            &resource.kind.plural,
-            name,
-        ));
+        return Err(already_exists(resource, name, existing.as_deref()));
     }
     resource.shown(value).await
 }

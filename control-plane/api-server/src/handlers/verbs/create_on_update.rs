@@ -2,10 +2,11 @@
 //!
 //! Upstream: `Store.Update` in `staging/src/k8s.io/apiserver/pkg/registry/generic/registry/store.go`.
 
-use api_machinery::Status;
+use api_machinery::{ObjectMutExt, Status};
 use auth::RequestInfo;
 use bytes::Bytes;
 use http::StatusCode;
+use serde_json::Value;
 
 use super::update::ATTEMPTS_LIMIT;
 use crate::endpoints::Context;
@@ -29,6 +30,10 @@ where
     C: Future<Output = Result<Bytes, Status>>,
 {
     let (group, plural, name) = (&resource.kind.group, &resource.kind.plural, &cx.info.name);
+    let is_taken = |status: &Status| {
+        let taken = Status::already_exists(group, plural, name);
+        status.message.ends_with(&taken.message)
+    };
     for _ in 0..ATTEMPTS_LIMIT {
         // Admission has the same reasons for other objects, such as the namespace.
         match update().await {
@@ -41,9 +46,16 @@ where
         };
         core.authorize(&cx.user, &info)?;
         match Box::pin(create()).await {
-            Err(status) if status == Status::already_exists(group, plural, name) => {}
+            Err(status) if is_taken(&status) => {}
             created => return Ok((StatusCode::CREATED, created?)),
         }
     }
     Err(Status::server_timeout(group, plural, "update", 1))
+}
+
+/// Removes the resourceVersion of an object that is to be created, since it is no precondition here. A dry run returns it as it was sent.
+pub(super) fn forget_version(object: &mut Value, dry_run: bool) {
+    if !dry_run {
+        object.remove_field(&["metadata", "resourceVersion"]);
+    }
 }

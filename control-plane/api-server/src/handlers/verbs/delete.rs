@@ -10,14 +10,14 @@ use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
 
-use super::delete_steps::{Step, carry_out, decide, gone};
+use super::delete_steps::{Step, carry_out, decide, gone, is_pending};
 use super::update::served;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::decoding::Expected;
 use crate::endpoints::{Context, Response, decoding, render};
 use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
-use crate::handlers::{Core, admission_chain};
+use crate::handlers::{Core, admission_chain, preconditions};
 use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
 use crate::storage::scope::ReadRevision;
@@ -170,9 +170,13 @@ async fn attempt(
     let (object, unparsed) =
         split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
     let object = Arc::new(object);
-    preconditions(resource, &object, options)?;
+    preconditions::check_delete(resource, &object, options)?;
     check(&object)?;
     let uid = object.uid().to_owned();
+    // As upstream does, this returns before admission.
+    if is_pending(resource, &object, options) {
+        return Ok((Outcome::Unchanged, false, uid));
+    }
     // A delete through a subresource is an eviction, which was admitted as such.
     if !core.plugins.is_empty() && cx.info.subresource.is_empty() {
         attributes.old = Some(served(resource, &object));
@@ -194,38 +198,4 @@ async fn attempt(
     )
     .await?;
     Ok((outcome, removes, uid))
-}
-
-fn preconditions(
-    resource: &Resource,
-    object: &Value,
-    options: &DeleteOptions,
-) -> Result<(), Status> {
-    let conflict = |why: String| {
-        Err(Status::conflict(
-            &resource.kind.group,
-            &resource.kind.kind,
-            object.name(),
-            why,
-        ))
-    };
-    if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != object.uid()) {
-        return conflict(format!(
-            "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been deleted \
-             and then recreated",
-            object.uid()
-        ));
-    }
-    if let Some(version) = options
-        .resource_version
-        .as_deref()
-        .filter(|v| *v != object.resource_version())
-    {
-        return conflict(format!(
-            "the ResourceVersion in the precondition ({version}) does not match the ResourceVersion in record ({}). The \
-             object might have been modified",
-            object.resource_version()
-        ));
-    }
-    Ok(())
 }

@@ -68,6 +68,12 @@ pub(super) fn decide(
     }
 }
 
+/// Whether a pod's grace period is running, and this delete does not shorten it.
+pub(super) fn is_pending(resource: &Resource, object: &Value, options: &DeleteOptions) -> bool {
+    let decided = || grace(resource, &mut object.clone(), options, Timestamp::now());
+    is_pod(resource) && object.is_being_deleted() && matches!(decided(), Grace::Pending)
+}
+
 enum Grace {
     /// The kind has no grace period, or the grace period is over.
     None,

@@ -30,7 +30,7 @@ const MEDIA_TYPES: [&str; 4] = [
 ];
 
 /// The supported patch media types for custom resources, which have no strategic merge patch.
-const WITHOUT_STRATEGIC: [&str; 3] = [
+pub(crate) const WITHOUT_STRATEGIC: [&str; 3] = [
     "application/json-patch+json",
     "application/merge-patch+json",
     apply::MEDIA_TYPE,

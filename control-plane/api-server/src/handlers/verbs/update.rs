@@ -16,6 +16,7 @@ use validation::SubresourceUpdate;
 use super::delete_steps;
 use crate::endpoints::body::RequestBody;
 use crate::endpoints::{Context, Response, decoding, render};
+use crate::handlers::preconditions::{self, Field};
 use crate::handlers::unparsed::Unparsed;
 use crate::handlers::write::Outcome;
 use crate::handlers::{Core, admission_chain, allocation, field_manager, write};
@@ -114,7 +115,11 @@ pub(crate) async fn replace_object(
     // A second attempt is rare: it decodes again, so that the first needs no clone.
     let decoded = Mutex::new(Some(decode()?));
     let object = || decoded.lock().take().map_or_else(decode, Ok);
-    let change = |current: &Value| Ok(path.narrowed(object()?, current));
+    let change = |current: &Value| {
+        let object = object()?;
+        preconditions::check_stored(resource, &object, current, Field::Uid)?;
+        Ok(path.narrowed(object, current))
+    };
     let update = || update_object(core, cx, resource, path, Change::Update(&change), dry_run);
     if !matches!(path, UpdatePath::Main) || !resource.strategy_options.creates_on_update {
         return Ok((StatusCode::OK, update().await?));
@@ -122,8 +127,8 @@ pub(crate) async fn replace_object(
     let create = || async {
         let mut object = object()?;
         // A stale copy must not bring back an object that was deleted.
-        check_uid(resource, &object, "")?;
-        object.remove_field(&["metadata", "resourceVersion"]);
+        preconditions::check_stored(resource, &object, &Value::Null, Field::Uid)?;
+        super::create_on_update::forget_version(&mut object, dry_run);
         super::create::create_object(core, cx, resource, object, dry_run).await
     };
     super::create_on_update::run(core, cx, resource, update, create).await
@@ -273,14 +278,13 @@ async fn attempt_update(
     let Draft {
         old,
         served_old,
-        mut object,
+        object,
         unparsed,
         same_owners,
     } = match draft {
         Some(draft) => draft,
         None => Draft::parsed(cx, resource, path, change, current).await?,
     };
-    check_versions(resource, &mut object, &old)?;
     let (mut object, settled) = match path {
         UpdatePath::Admitted => (stored(resource, object), Vec::new()),
         _ => {
@@ -391,6 +395,7 @@ async fn validated(
     };
     // Who changed it may have put anything there.
     prepare::ensure_namespace(resource, served_old.namespace(), &mut object)?;
+    preconditions::check_update(resource, &mut object, old)?;
     object = stored(resource, object);
     let empty = cx.recorder.empty_fields();
     for field in &empty {
@@ -449,39 +454,4 @@ pub(super) fn served(resource: &Resource, stored: &Arc<Value>) -> Arc<Value> {
 pub(super) fn write_dry(value: &[u8], revision: u64) -> Result<Bytes, Status> {
     crate::storage::cache::with_resource_version(value, revision)
         .ok_or_else(|| Status::internal_error("the object has no metadata"))
-}
-
-/// Checks the uid of a written object as a precondition. `current` is empty if no object exists.
-fn check_uid(resource: &Resource, object: &Value, current: &str) -> Result<(), Status> {
-    let (kind, name) = (&resource.kind, object.name());
-    match object.uid() {
-        uid if uid.is_empty() || uid == current => Ok(()),
-        uid => Err(Status::precondition_failed(
-            &kind.group,
-            &kind.plural,
-            name,
-            "UID",
-            uid,
-            current,
-        )),
-    }
-}
-
-/// Rejects a stale resourceVersion or a different uid as a conflict. Without a resourceVersion the update is unconditional, if the kind
-/// allows that.
-fn check_versions(resource: &Resource, object: &mut Value, old: &Value) -> Result<(), Status> {
-    let name = old.name().to_owned();
-    check_uid(resource, object, old.uid())?;
-    match object.resource_version() {
-        "" | "0" if resource.strategy_options.updates_unconditionally => {
-            object.set(&["metadata", "resourceVersion"], old.resource_version());
-            Ok(())
-        }
-        "" | "0" => Err(prepare::missing_resource_version(resource, &name)),
-        version if version == old.resource_version() => Ok(()),
-        version => {
-            crate::endpoints::options::parse_revision(version)?;
-            Err(resource.modified(&name))
-        }
-    }
 }
