@@ -1,0 +1,1 @@
+"""The comparisons of the control plane with upstream's: its controllers and scheduler, and its API."""

@@ -1,0 +1,1 @@
+"""Generated sequences of requests for the API server."""

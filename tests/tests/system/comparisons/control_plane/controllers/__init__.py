@@ -1,0 +1,1 @@
+"""Scenarios for the controllers and the scheduler, on nodes that are only simulated."""

@@ -1,0 +1,24 @@
+"""Where Xebec's controllers and scheduler may differ from the recording."""
+
+from ..recording import Difference
+
+UNSCHEDULABLE = "The message of an unschedulable pod"
+START_TIME = "pkg/controller/job/job_controller.go: syncJob clears status.startTime when it suspends a Job"
+RESUMED = '"message": "Job resumed", "reason": "JobResumed", "status": "False", "type": "Suspended"'
+DIFFERENCES: list[Difference] = [
+    Difference("", 'no new claims to deallocate(, |", ")', "", listed=UNSCHEDULABLE),
+    Difference(
+        "",
+        r"(0/(\d) nodes are available: persistentvolumeclaim \S+ not found\.) not found",
+        r"\1 preemption: 0/\2 nodes are available: \2 Preemption is not helpful for scheduling.",
+        listed=UNSCHEDULABLE,
+    ),
+    # In 1.34 the deadline of the first run still counts, so the Job fails when it is resumed again.
+    Difference(
+        "^job-suspended-and-resumed/resumed again",
+        "^.+",
+        '{"pods": {"v1 ready": 2}, "status": {"active": 2, "conditions": [{' + RESUMED + '}], "ready": 2, "terminating": 0}, "tracked": 2}',
+        source=START_TIME,
+    ),
+    Difference("^job-suspended-and-resumed/deadline", '"message": "Job suspended"[^]]*]', RESUMED + '}], "failed": 2', source=START_TIME),
+]
