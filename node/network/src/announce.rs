@@ -25,7 +25,7 @@ mod virtual_ip;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub(crate) use parked::{parked_checkpoint, take_parked};
+pub(crate) use parked::{parked_checkpoint, unpark_all};
 pub(crate) use pool::{Pool, run};
 pub use standby::{COMMAND as POOL_STANDBY_COMMAND, stand_by as pool_standby};
 pub(crate) use standby::{Standby, end as end_standby};

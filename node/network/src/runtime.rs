@@ -119,7 +119,7 @@ pub async fn cleanup(
     cluster_dns: &[IpAddr],
 ) -> Result<(), NetworkError> {
     crate::announce::end_standby(agent_dir).await;
-    crate::announce::take_parked(&crate::announce::parked_checkpoint(agent_dir)).await;
+    crate::announce::unpark_all(&crate::announce::parked_checkpoint(agent_dir)).await;
     crate::policy::remove_rules().await?;
     proxy::remove_rules().await;
     pod_network::remove(agent_dir, cluster_dns).await

@@ -192,6 +192,8 @@ impl Election {
         if let Some(own) = self.addresses.get_mut(&address)
             && matches!(own.state, State::Probing { .. })
         {
+            // Until it advertises again, only probes show that it lives, so one late reply must not move the address.
+            own.had_holder = false;
             own.wait(now + TIMEOUT, None);
         }
     }

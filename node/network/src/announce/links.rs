@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
+use tokio::sync::oneshot;
 
 use super::AnnounceError;
 use super::packets::Mac;
 use crate::error::NetworkError;
+use crate::kernel::notifications::LinkWatch;
 
 /// An interface with ARP and NDP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +39,43 @@ impl Link {
     fn subnet(&self, address: IpAddr) -> Option<IpNet> {
         let mut own = self.addresses.iter().copied();
         own.find(|own| own.contains(&address) && own.addr() != address)
+    }
+}
+
+/// The current interfaces. They are read again on a thread of their own: while pods start, the kernel can take seconds for that,
+/// and a holder that is silent for one second loses its addresses.
+pub(super) struct Links {
+    pub(super) current: Vec<Link>,
+    watch: LinkWatch,
+    reading: Option<oneshot::Receiver<Vec<Link>>>,
+}
+
+impl Links {
+    pub(super) fn new() -> Result<Links, NetworkError> {
+        Ok(Links {
+            watch: LinkWatch::new()?,
+            current: read(),
+            reading: None,
+        })
+    }
+
+    /// Waits until the interfaces have been read after a change. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        loop {
+            if let Some(reading) = &mut self.reading {
+                let outcome = reading.await;
+                self.reading = None;
+                // If no thread could start, the next change or resync tries again.
+                if let Ok(links) = outcome {
+                    self.current = links;
+                    return;
+                }
+            }
+            self.watch.changed().await;
+            let (sender, receiver) = oneshot::channel();
+            self.reading = Some(receiver);
+            let _ = std::thread::Builder::new().spawn(move || sender.send(read()));
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use rtnetlink::{AddressAddRequest, Handle};
 
 use super::expiring::expiring_address;
 use crate::checkpoint::Checkpoint;
-use crate::kernel::netlink::connect;
+use crate::kernel::netlink::{addresses, connect};
 
 /// Longer than the restart of a master on a slow machine takes, and short enough for rules that follow no endpoints.
 pub(super) const LIFETIME_SECONDS: u32 = 60;
@@ -34,12 +34,15 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
         return;
     }
     let parking = async {
-        let (file, saved) = (checkpoint.clone(), addresses.clone());
-        tokio::task::spawn_blocking(move || file.save(&saved)).await??;
         let netlink = connect().map_err(std::io::Error::other)?;
         for address in addresses {
             let added = request(&netlink, *address).replace().execute().await;
             added.map_err(std::io::Error::other)?;
+        }
+        // The disk may be slow or full, so it comes last. Without the file, the addresses stay until they expire.
+        let (file, saved) = (checkpoint.clone(), addresses.clone());
+        if let Err(error) = tokio::task::spawn_blocking(move || file.save(&saved)).await? {
+            tracing::warn!(%error, "failed to record the parked addresses");
         }
         Ok::<_, std::io::Error>(())
     };
@@ -54,26 +57,31 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
     }
 }
 
-/// Takes the parked addresses off their interfaces, and returns those that had not expired.
-pub(crate) async fn take_parked(checkpoint: &Checkpoint) -> Parked {
-    let mut taken = Parked::new();
+/// Returns the parked addresses that have not expired.
+pub(super) async fn still_parked(checkpoint: &Checkpoint) -> Parked {
+    let (Some(saved), Ok(netlink)) = (checkpoint.load::<Parked>(), connect()) else {
+        return Parked::new();
+    };
+    let present = addresses(&netlink).await.unwrap_or_default().into_iter();
+    let present = present.map(|found| (found.device, found.address.addr()));
+    present.filter(|found| saved.contains(found)).collect()
+}
+
+/// Takes the parked addresses off their interfaces.
+pub(crate) async fn unpark_all(checkpoint: &Checkpoint) {
     if let Some(saved) = checkpoint.load::<Parked>() {
         // The disk may be slow, so this comes while the kernel still responds for the addresses.
         checkpoint.remove();
         for address in saved {
-            if unpark(address).await {
-                taken.insert(address);
-            }
+            unpark(address).await;
         }
     }
-    taken
 }
 
-/// Takes one address off its interface, and says whether it was there.
-pub(super) async fn unpark(address: (u32, IpAddr)) -> bool {
-    let Ok(netlink) = connect() else {
-        return false;
-    };
-    let message = request(&netlink, address).message_mut().clone();
-    netlink.address().del(message).execute().await.is_ok()
+/// Takes one address off its interface, if it is there.
+pub(super) async fn unpark(address: (u32, IpAddr)) {
+    if let Ok(netlink) = connect() {
+        let message = request(&netlink, address).message_mut().clone();
+        let _ = netlink.address().del(message).execute().await;
+    }
 }

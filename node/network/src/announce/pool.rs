@@ -8,6 +8,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -16,14 +17,13 @@ use tokio_util::sync::CancellationToken;
 use super::AnnounceError;
 use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
 use super::election::Election;
-use super::links::{self, Link};
+use super::links::{self, Link, Links};
 use super::packets::{self, Mac, Packet, Request};
-use super::parked::{self, Parked, park, take_parked};
+use super::parked::{self, Parked, park, still_parked, unpark_all};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
 use super::standby::Standby;
 use crate::agent::NodeAgent;
 use crate::checkpoint::Checkpoint;
-use crate::kernel::notifications::LinkWatch;
 use crate::local_node::LocalNode;
 use crate::routes::{Balancing, Published};
 use crate::services::{ServiceCache, ServiceState};
@@ -60,8 +60,13 @@ pub(crate) struct Pool {
 
 /// Runs until `stop`, and then parks its addresses. It has neither sockets nor timers while no Service has a pool address.
 pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), AnnounceError> {
-    let (mut announcer, resumed) = (None, take_parked(&pool.parked).await);
-    let serving = serve(&mut pool, &mut announcer, resumed);
+    let (mut announcer, resumed) = (None, still_parked(&pool.parked).await);
+    let checkpoint = pool.parked.clone();
+    // `serve` advertises the resumed addresses before it first waits, so the kernel responds for them until this process does.
+    let serving = async {
+        let serving = serve(&mut pool, &mut announcer, resumed);
+        join(serving, unpark_all(&checkpoint)).await.0
+    };
     if let Some(outcome) = stop.run_until_cancelled(serving).await {
         return outcome;
     }
@@ -69,7 +74,7 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
         return Ok(());
     };
     let held = announcer.forwarded();
-    // Parking begins with a sync of the disk, and one probe without a response gives an address to another node.
+    // Parking can wait for the kernel, and one probe without a response gives an address to another node.
     let responding = async {
         while announcer.serve_until_links_change().await.is_ok() {}
         std::future::pending::<()>().await;
@@ -164,7 +169,7 @@ struct Announcer {
     agent: Arc<dyn NodeAgent>,
     balancing: watch::Sender<Balancing>,
     standby: Option<Standby>,
-    links: LinkWatch,
+    links: Links,
     advertisements: PacketSocket,
     arp: PacketSocket,
     /// Only with IPv6 addresses: the kernel shows it every IPv6 packet.
@@ -193,7 +198,7 @@ impl Announcer {
             agent: pool.agent.clone(),
             balancing: pool.balancing.clone(),
             standby: pool.standby.take(),
-            links: LinkWatch::new()?,
+            links: Links::new()?,
             advertisements: PacketSocket::open(packets::ELECTION)?,
             arp: PacketSocket::open(packets::ARP)?,
             ndp: None,
@@ -202,11 +207,11 @@ impl Announcer {
 
     /// Gives each candidate to the election on its link, if that is up.
     fn place(&mut self, pool: &Pool, resumed: &Parked) -> Result<(), AnnounceError> {
-        let (links, now) = (links::read(), Instant::now());
+        let (links, now) = (&self.links.current, Instant::now());
         let mut placed: BTreeMap<u32, BTreeMap<IpAddr, Fitness>> = BTreeMap::new();
         let reported = std::mem::take(&mut self.unplaced);
         for (address, (service, fitness)) in &self.candidates {
-            match links::find(&links, *address, pool.interface.as_deref()) {
+            match links::find(links, *address, pool.interface.as_deref()) {
                 Ok(link) if link.check().is_err() => {}
                 Ok(link) => {
                     placed

@@ -43,9 +43,10 @@ impl Standby {
         }
     }
 
-    /// Replaces the process if the addresses have changed.
+    /// Replaces the process if the addresses have changed, or if it has ended.
     pub(super) fn set(&mut self, held: Parked) {
-        if held == self.held {
+        let has_ended = |process: &mut Child| !matches!(process.try_wait(), Ok(None));
+        if held == self.held && !self.process.as_mut().is_some_and(has_ended) {
             return;
         }
         self.held = held;

@@ -189,6 +189,8 @@ fn a_slow_owner_on_a_lossy_link_keeps_its_address() {
 #[test]
 fn a_holder_that_answers_probes_keeps_its_address_without_advertisements() {
     assert!(!is_taken(true, TICK, |_| false, Election::holder_responded));
+    let is_lost = |probe| probe % 3 == 0;
+    assert!(!is_taken(true, TICK, is_lost, Election::holder_responded));
     assert!(is_taken(
         true,
         TICK,
