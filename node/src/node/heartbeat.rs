@@ -19,7 +19,6 @@ use node_resources::eviction::Conditions;
 use node_resources::machine::Machine;
 use node_runtime::cri::runtime_features::RuntimeFeatures;
 use node_runtime::cri::{Cri, runtime_features};
-use node_server::healthz::STARTUP;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -139,9 +138,8 @@ impl Heartbeat {
         let (config, runtime) = (&self.config, &memory.runtime);
         let status = status::status(config, &self.machine, local, runtime, &stored, now);
 
-        let starting = problems.iter().any(|problem| problem.check == STARTUP);
         let ready = is_ready(&status);
-        let is_covered = memory.grace.covers(!ready, starting, Instant::now());
+        let is_covered = memory.grace.covers(!ready, problems, Instant::now());
         if is_covered && is_ready(&stored) && !local.is_shutting_down {
             return false;
         }

@@ -11,6 +11,8 @@ const REQUIRED_CHECKS: [&str; 5] = ["runtime", "pod-network", "routes", "proxy",
 const GRACE: Duration = Duration::from_secs(5);
 /// The same for the start of an agent whose pods kept running.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
+/// The same for a runtime that does not respond, as on an overloaded node. With the probe's 5 s, these are the kubelet's 30 s.
+const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 
 /// The problems that keep the node from being Ready, each with its cause and fix.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
@@ -32,12 +34,17 @@ pub(super) struct Grace {
 
 impl Grace {
     /// Whether a Node that is Ready stays so for now.
-    pub(super) fn covers(&mut self, failing: bool, starting: bool, now: Instant) -> bool {
+    pub(super) fn covers(&mut self, failing: bool, problems: &[Problem], now: Instant) -> bool {
         if !failing {
             self.failing_since = None;
             return false;
         }
-        let grace = if starting { STARTUP_GRACE } else { GRACE };
+        let graces = problems.iter().map(|problem| match &*problem.check {
+            STARTUP => STARTUP_GRACE,
+            "runtime" => RUNTIME_GRACE,
+            _ => GRACE,
+        });
+        let grace = graces.max().unwrap_or(GRACE);
         now < *self.failing_since.get_or_insert(now) + grace
     }
 }
@@ -46,13 +53,16 @@ impl Grace {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_what_pods_need_counts() {
-        let problem = |check: &str| Problem {
+    fn problem(check: &str) -> Problem {
+        Problem {
             check: check.into(),
             cause: "broken".into(),
             fix: "repair it".into(),
-        };
+        }
+    }
+
+    #[test]
+    fn only_what_pods_need_counts() {
         let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
         assert_eq!(
             causes(&checks.map(problem)),
@@ -66,13 +76,15 @@ mod tests {
     #[test]
     fn a_short_failure_is_covered_and_a_lasting_one_is_not() {
         let (mut grace, start) = (Grace::default(), Instant::now());
-        let mut at = |second, failing, starting| {
-            grace.covers(failing, starting, start + Duration::from_secs(second))
+        let mut at = |second, failing, check| {
+            let now = start + Duration::from_secs(second);
+            grace.covers(failing, &[problem(check)], now)
         };
-        assert!(at(0, true, false) && at(4, true, false));
-        assert!(!at(5, false, false));
-        assert!(at(6, true, false), "a new failure has its own time");
-        assert!(!at(11, true, false));
-        assert!(at(11, true, true));
+        assert!(at(0, true, "dns") && at(4, true, "dns"));
+        assert!(!at(5, false, "disk"));
+        assert!(at(6, true, "dns"), "a new failure has its own time");
+        assert!(!at(11, true, "dns"));
+        assert!(at(11, true, STARTUP));
+        assert!(at(30, true, "runtime") && !at(31, true, "runtime"));
     }
 }
