@@ -17,7 +17,6 @@ pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecess
     if Fault::IgnoredPredecessor.is_planted() {
         return Vec::new();
     }
-    let own_claims: Vec<String> = claims(pod).collect();
     let predecessor = |handle: &Handle| {
         let desired = handle.desired.borrow();
         let other = &desired.pod;
@@ -25,7 +24,7 @@ pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecess
         let conflicts = if spec::name(other) == spec::name(pod) {
             desired.gone || !desired.confirmed
         } else {
-            desired.gone && claims(other).any(|claim| own_claims.contains(&claim))
+            desired.gone && share_a_claim(pod, other)
         };
         (conflicts && spec::namespace(other) == spec::namespace(pod)).then(|| Predecessor {
             name: spec::format_pod(other),
@@ -33,6 +32,11 @@ pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecess
         })
     };
     handles.values().filter_map(predecessor).collect()
+}
+
+pub(super) fn share_a_claim(a: &Pod, b: &Pod) -> bool {
+    spec::namespace(a) == spec::namespace(b)
+        && claims(a).any(|own| claims(b).any(|other| other == own))
 }
 
 fn claims(pod: &Pod) -> impl Iterator<Item = String> {

@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 
-use super::{Handle, Pods, predecessors};
+use super::predecessors::{self, share_a_claim};
+use super::{Handle, Pods};
 use crate::pod::{Desired, checkpoint};
 
 impl Pods {
@@ -40,6 +41,12 @@ impl Pods {
             return;
         }
         let mut handles = self.handles.lock();
+        // A pod that runs and is not stored may have been deleted. Only a master can tell, and have it stopped.
+        let is_stored = |uid: &str| pods.iter().any(|pod| spec::uid(pod) == uid);
+        let unstored = handles.iter().filter(|(uid, _)| !is_stored(uid));
+        let unstored: Vec<Arc<Pod>> = unstored
+            .map(|(_, handle)| handle.desired.borrow().pod.clone())
+            .collect();
         for mut pod in pods {
             let uid = spec::uid(&pod).to_owned();
             let directory = self.deps.volumes.pod_dir(&uid);
@@ -51,7 +58,10 @@ impl Pods {
                 handle
                     .desired
                     .send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
-            } else if start_stopped && directory.exists() {
+            } else if start_stopped
+                && directory.exists()
+                && !(unstored.iter()).any(|other| share_a_claim(&pod, other))
+            {
                 // A pod that has ended during the outage has no directory any more.
                 tracing::info!(
                     pod = spec::format_pod(&pod),
