@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use nix::sched::{CloneFlags, setns, unshare};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::time::{sleep, timeout};
 
 use super::plan::{Plan, Subnet, nth_address};
@@ -33,6 +33,8 @@ const RETRY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A single probe may go to a master that has just died.
 const FAILURE_THRESHOLD: u32 = 5;
+/// The number of connections in each probe after a failure. A firewall may block only one of several masters: the node's own.
+const CONNECTIONS_AFTER_FAILURE: u32 = 12;
 
 /// Runs for ever. `on_failure` gets the cause and the fix when the check begins to fail.
 pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl Fn(String)) {
@@ -48,8 +50,15 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
             check.pass();
             continue;
         };
-        match probe(&mut sandbox, &subnet, source, target).await {
-            Ok(Err(error)) if succeeds(TcpStream::connect(target)).await.is_ok() => {
+        let connections = if failures == 0 {
+            1
+        } else {
+            CONNECTIONS_AFTER_FAILURE
+        };
+        let from_node =
+            move || async move { connect_all(sockets(target, connections)?, target).await };
+        match probe(&mut sandbox, &subnet, source, target, connections).await {
+            Ok(Err(error)) if from_node().await.is_ok() => {
                 (failures, pause) = (failures.saturating_add(1), RETRY);
                 if failures >= FAILURE_THRESHOLD {
                     let cause = format!(
@@ -85,9 +94,21 @@ fn target(config: &NetworkConfig) -> Option<(usize, Subnet, SocketAddr)> {
     Some((index, subnet, SocketAddr::new(address, HTTPS_PORT)))
 }
 
-async fn succeeds(connecting: impl Future<Output = io::Result<TcpStream>>) -> io::Result<()> {
-    let outcome = timeout(CONNECT_TIMEOUT, connecting).await;
-    outcome.map_err(|_| io::ErrorKind::TimedOut)?.map(drop)
+fn sockets(target: SocketAddr, count: u32) -> io::Result<Vec<TcpSocket>> {
+    let socket = |_| match target {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    };
+    (0..count).map(socket).collect()
+}
+
+/// Connects one socket after the other, and fails with the first that cannot connect.
+async fn connect_all(sockets: Vec<TcpSocket>, target: SocketAddr) -> io::Result<()> {
+    for socket in sockets {
+        let outcome = timeout(CONNECT_TIMEOUT, socket.connect(target)).await;
+        outcome.map_err(|_| io::ErrorKind::TimedOut)??;
+    }
+    Ok(())
 }
 
 /// The outer error says that nothing was sent.
@@ -96,6 +117,7 @@ async fn probe(
     subnet: &Subnet,
     source: IpAddr,
     target: SocketAddr,
+    connections: u32,
 ) -> Result<io::Result<()>, NetworkError> {
     let sandbox = match sandbox {
         Some(sandbox) => sandbox,
@@ -118,11 +140,8 @@ async fn probe(
     };
     let routed = inner.route().add(route).replace().execute().await;
     routed.map_err(step(action))?;
-    let socket = inside(&sandbox.namespace, || match target {
-        SocketAddr::V4(_) => TcpSocket::new_v4(),
-        SocketAddr::V6(_) => TcpSocket::new_v6(),
-    })?;
-    let outcome = succeeds(socket.map_err(namespace_error)?.connect(target)).await;
+    let sockets = inside(&sandbox.namespace, || sockets(target, connections))?;
+    let outcome = connect_all(sockets.map_err(namespace_error)?, target).await;
     // The connection has to be closed while the address is still there.
     sleep(Duration::from_millis(200)).await;
     address.remove(inner).await.map_err(step(action))?;
