@@ -82,6 +82,8 @@ async fn advertised_cas(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollE
     config.accept_invalid_certs = true;
     // Otherwise the system's CAs are loaded, and a minimal machine has none.
     config.root_cert = Some(Vec::new());
+    // The caller retries, and says why it waits.
+    config.default_retry = false;
     let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     let info = api::with_heartbeat_timeout(api.get("cluster-info"))

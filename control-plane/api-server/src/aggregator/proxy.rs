@@ -98,7 +98,12 @@ async fn ask(
     *request.headers_mut() = outgoing_headers(&cx.headers, upgrade.is_some());
     identity::set_headers(request.headers_mut(), &cx.user);
     if upgrade.is_none() {
-        let received = transport.client.request(request).await;
+        let client = if cx.info.verb == "watch" {
+            &transport.watches
+        } else {
+            &transport.client
+        };
+        let received = client.request(request).await;
         return received.map(passed_on).map_err(RemoteError::request);
     }
     let stream = transport.single.open().await;

@@ -55,6 +55,8 @@ pub(super) struct Server {
 
 pub(super) struct Transport {
     pub client: Client<Connector, Outgoing>,
+    /// The client for watches. It speaks HTTP/1.1, because hyper queues requests once a server's HTTP/2 streams are used up.
+    pub watches: Client<Connector, Outgoing>,
     /// The connector for requests that upgrade their connection from HTTP to another protocol.
     pub single: Connector,
     /// The authority by which requests address the aggregated server.
@@ -270,6 +272,7 @@ impl Transport {
         tls.alpn_protocols.insert(0, b"h2".to_vec());
         Ok(Self {
             client: connector(tls).client(),
+            watches: single.clone().client(),
             single,
             authority: location.authority(),
         })
