@@ -58,10 +58,13 @@ impl Pods {
                 handle
                     .desired
                     .send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
-            } else if start_stopped
-                && directory.exists()
-                && !(unstored.iter()).any(|other| share_a_claim(&pod, other))
-            {
+            } else if let Some(other) = unstored.iter().find(|other| share_a_claim(&pod, other)) {
+                tracing::warn!(
+                    pod = spec::format_pod(&pod),
+                    other = spec::format_pod(other),
+                    "a stored pod waits for a master, because a pod that may be deleted still uses its claim"
+                );
+            } else if start_stopped && directory.exists() {
                 // A pod that has ended during the outage has no directory any more.
                 tracing::info!(
                     pod = spec::format_pod(&pod),

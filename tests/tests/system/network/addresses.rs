@@ -267,10 +267,17 @@ fn a_pool_address_is_served_while_its_agent_is_dead_and_ends_with_xebec_halt() -
             served_by(address)
         })
     };
+    let standby = |former: &str| {
+        eventually("a standby process runs", WAIT_TIMEOUT, || {
+            let pid = run(Command::new("pgrep").args(["-f", "^xebec-pool "]), "")?.ok()?;
+            ensure!(pid != former);
+            Ok(pid)
+        })
+    };
     let crash = |node: &mut Machine| {
-        eventually("the standby process runs", WAIT_TIMEOUT, || {
-            run(Command::new("pgrep").args(["-f", "^xebec-pool "]), "")?.ok()
-        })?;
+        let killed = standby("")?;
+        run(Command::new("kill").args(["-KILL", killed.trim()]), "")?.ok()?;
+        standby(&killed)?;
         node.kill()?;
         parked(node, true)
     };
