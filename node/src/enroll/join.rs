@@ -72,7 +72,7 @@ impl Enrolled {
 
     /// Nothing on the disk is replaced before the cluster has given a certificate.
     async fn join_with(&self, server: &str, token: &EnrollToken) -> Result<(), EnrollError> {
-        let ca = trust::cluster_ca(server, &token.ca_hash).await?;
+        let ca = trust::cluster_ca_once(server, &token.ca_hash).await?;
         let client = TokenClient {
             server,
             ca: &ca,

@@ -38,9 +38,26 @@ enum KubeconfigCaError {
 /// # Errors
 /// When the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
+    // A master that joins and a preflight check ask only once, so the client must outlast an election.
+    ca_with_hash(server, expected, advertised_cas(server, true).await?)
+}
+
+/// As [`cluster_ca`], for a caller that retries by itself and says why it waits.
+pub(super) async fn cluster_ca_once(
+    server: &str,
+    expected: &[u8; 32],
+) -> Result<String, EnrollError> {
+    ca_with_hash(server, expected, advertised_cas(server, false).await?)
+}
+
+fn ca_with_hash(
+    server: &str,
+    expected: &[u8; 32],
+    advertised: Vec<([u8; 32], String)>,
+) -> Result<String, EnrollError> {
     // While the CA is changed there are two. Only the one that the hash names is trusted: the other is unverified here.
     let mut others = Vec::new();
-    for (hash, certificate) in advertised_cas(server).await? {
+    for (hash, certificate) in advertised {
         if hash == *expected {
             return Ok(certificate);
         }
@@ -55,7 +72,7 @@ pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, Enr
 
 /// The hashes of the CAs that a server names.
 pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError> {
-    Ok(advertised_cas(server)
+    Ok(advertised_cas(server, false)
         .await?
         .into_iter()
         .map(|(hash, _)| hash)
@@ -69,7 +86,10 @@ pub(super) fn hex_list(hashes: &[[u8; 32]]) -> String {
 }
 
 /// The CAs that a server names in `kube-public/cluster-info`, in PEM, each with its hash. They are unverified.
-async fn advertised_cas(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollError> {
+async fn advertised_cas(
+    server: &str,
+    retries: bool,
+) -> Result<Vec<([u8; 32], String)>, EnrollError> {
     let unusable = |reason: String| EnrollError::ClusterInfo {
         server: server.to_owned(),
         reason,
@@ -82,8 +102,7 @@ async fn advertised_cas(server: &str) -> Result<Vec<([u8; 32], String)>, EnrollE
     config.accept_invalid_certs = true;
     // Otherwise the system's CAs are loaded, and a minimal machine has none.
     config.root_cert = Some(Vec::new());
-    // The caller retries, and says why it waits.
-    config.default_retry = false;
+    config.default_retry = retries;
     let client = Client::try_from(config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     let info = api::with_heartbeat_timeout(api.get("cluster-info"))
