@@ -20,6 +20,7 @@ use anyhow::{Context, Result, ensure};
 use tests::eventually;
 
 use clients::Clients;
+use findings::Incident;
 use programs::Programs;
 use site::{Site, version};
 use state::State;
@@ -114,6 +115,9 @@ impl Reference {
             incidents.len(),
             found.len()
         );
+        for Incident { subject, what, .. } in incidents.iter().filter(|_| !found.is_empty()) {
+            eprintln!("incident: {subject}: {what}");
+        }
         for finding in found {
             println!("    {finding}");
             self.findings.push(format!("{}: {finding}", step.name));

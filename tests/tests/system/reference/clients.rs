@@ -36,6 +36,9 @@ struct Record {
     name: String,
     depends_on: Vec<Part>,
     server: Option<String>,
+    /// The servers that the client has left during this step. As with kube-proxy, the conntrack entry of a connection that failed
+    /// there stays for two minutes, and catches a new connection from the same port.
+    former_servers: Vec<String>,
     /// When the last successful request began.
     served_at: Option<Instant>,
     last_error: String,
@@ -48,6 +51,7 @@ impl Record {
             name: name.to_owned(),
             depends_on: depends_on.to_vec(),
             server: None,
+            former_servers: Vec::new(),
             served_at: None,
             last_error: String::new(),
             incidents: Vec::new(),
@@ -63,7 +67,10 @@ impl Record {
         let what = match response {
             Ok(Response::Served) => return,
             Ok(Response::ServedOn(now)) => match self.server.replace(now.clone()) {
-                Some(before) if before != now => format!("it has moved from {before} to {now}"),
+                Some(before) if before != now => {
+                    self.former_servers.push(before.clone());
+                    format!("it has moved from {before} to {now}")
+                }
                 _ => return,
             },
             Ok(Response::Lost(what)) => {
@@ -71,6 +78,7 @@ impl Record {
                 what
             }
             Err(error) => {
+                depends_on.extend(self.former_servers.iter().cloned().map(Part::Machine));
                 self.last_error = format!("{error:#}").trim().replace('\n', " ");
                 self.last_error.clone()
             }
@@ -161,7 +169,10 @@ impl Clients {
 
     pub fn take_incidents(&self) -> Vec<Incident> {
         let records = self.running.iter().map(|(record, _)| locked(record));
-        let lists = records.map(|mut record| std::mem::take(&mut record.incidents));
+        let lists = records.map(|mut record| {
+            record.former_servers.clear();
+            std::mem::take(&mut record.incidents)
+        });
         lists.flatten().collect()
     }
 }
@@ -185,6 +196,11 @@ fn a_move_or_failure_depends_on_the_former_server_and_a_loss_on_nothing() {
         record.note(Instant::now(), response);
     }
     let causes = record.incidents.iter().map(|one| one.depends_on.clone());
-    let via = |name| vec![Part::Network, Part::machine(name)];
-    assert_eq!(causes.collect::<Vec<_>>(), [via("a"), via("b"), vec![]]);
+    let (a, b) = (Part::machine("a"), Part::machine("b"));
+    let expected = [
+        vec![Part::Network, a.clone()],
+        vec![Part::Network, b, a],
+        vec![],
+    ];
+    assert_eq!(causes.collect::<Vec<_>>(), expected);
 }

@@ -1,5 +1,5 @@
 # A pod on each node that responds with the node's name over TCP and UDP, and looks up a name when it is asked to.
-# The machines share their cgroups. Like all programs, it requests CPU, so that the pods of the full node cannot starve it.
+# Like all programs, it requests CPU, so that the pods of the full node cannot starve it.
 apiVersion: v1
 kind: Namespace
 metadata: {name: echo}
@@ -9,7 +9,7 @@ kind: ConfigMap
 metadata: {name: echo, namespace: echo}
 data:
   tcp: while read -r _; do echo "$NODE"; done
-  udp: read -r number; echo "$NODE $number"
+  udp: while read -r number; do echo "$NODE $number"; done
   lookup: exec nslookup -type=a kubernetes.default.svc.cluster.local 2>&1
 ---
 apiVersion: apps/v1
@@ -33,7 +33,8 @@ spec:
       - name: udp
         image: reference/socat:1
         resources: {requests: {cpu: 100m}}
-        command: [socat, -t10, "UDP-RECVFROM:7,fork", "EXEC:sh /scripts/udp"]
+        # One process serves each flow. With one for each datagram (UDP-RECVFROM), socat sometimes stalls all flows until its timeout.
+        command: [socat, -T60, "UDP-LISTEN:7,fork,reuseaddr", "EXEC:sh /scripts/udp"]
         env: *env
         volumeMounts: *mounts
       - name: lookup
