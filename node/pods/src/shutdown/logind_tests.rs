@@ -67,7 +67,7 @@ async fn the_lock_is_held_until_the_pods_have_stopped_and_taken_again_after_a_ca
         delay,
         drop_in: &drop_in,
         lock: None,
-        retry: FIRST_RETRY,
+        backoff: Backoff::new(FIRST_RETRY, LAST_RETRY),
     };
     let signal = async |in_truth| {
         is_preparing.store(in_truth, Ordering::SeqCst);
